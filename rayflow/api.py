@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
+from rayflow.core.place import Place, as_place, local
+
 if TYPE_CHECKING:
     import numpy as np
     import pyarrow as pa
@@ -24,7 +26,7 @@ Overrides = Mapping[str, Any] | Sequence[str]
 
 
 def run(
-    config: str | os.PathLike[str] | Mapping[str, Any],
+    config: str | os.PathLike[str] | Place | Mapping[str, Any],
     overrides: Overrides = (),
     *,
     force: Sequence[str] = (),
@@ -64,12 +66,12 @@ def run(
         if isinstance(config, Mapping):
             settings = load_options(plain(config), as_overrides(overrides), RunConfig, "The configuration")
         else:
-            settings = config_of(Path(config), as_overrides(overrides), RunConfig)
+            settings = config_of(as_place(config), as_overrides(overrides), RunConfig)
         job.run(settings, console, force, dry_run, only, until)
         return Run(last_round(settings.root))
 
 
-def open(folder: str | os.PathLike[str]) -> Run:
+def open(folder: str | os.PathLike[str] | Place) -> Run:
     """A run that is stored, finished or not.
 
     Args:
@@ -80,8 +82,8 @@ def open(folder: str | os.PathLike[str]) -> Run:
     """
     from rayflow.pipeline.stored_plan import open_plan
 
-    open_plan(Path(folder))
-    return Run(Path(folder))
+    open_plan(as_place(folder))
+    return Run(as_place(folder))
 
 
 @dataclass(frozen=True)
@@ -92,14 +94,14 @@ class Run:
         folder: where the run is stored. A `Run` stands for this path wherever Python takes one.
     """
 
-    folder: Path
+    folder: Place
 
     def __fspath__(self) -> str:
         return str(self.folder)
 
     @property
     def model(self) -> Path:
-        """The trained model's folder, as `from_pretrained` and vLLM take it.
+        """The trained model's folder, as `from_pretrained` and vLLM take it; of a bucket, this machine's copy.
 
         Raises:
             ArtifactError: it is not trained yet.
@@ -108,7 +110,7 @@ class Run:
 
         trained = open_plan(self.folder).artifacts["train"]
         trained.manifest()
-        return trained.folder / "model"
+        return local(trained.folder / "model")
 
     @property
     def summary(self) -> dict[str, Any]:
@@ -122,15 +124,18 @@ class Run:
         """
         from rayflow.core.files import read_json
 
-        return read_json(self.report.with_name("summary.json"))
+        return read_json(self._page().with_name("summary.json"))
 
     @property
     def report(self) -> Path:
-        """The report, one HTML file; written anew if the run has changed since.
+        """The report, one HTML file; written anew if the run has changed since. Of a bucket, this machine's copy.
 
         Raises:
             ArtifactError: not a run's folder.
         """
+        return local(self._page())
+
+    def _page(self) -> Place:
         from rayflow import job
 
         page = self.folder / "report.html"

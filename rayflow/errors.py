@@ -25,6 +25,14 @@ class ArtifactError(RayflowError):
     """A stored stage does not fit: another configuration made it, it is locked, incomplete or damaged."""
 
 
+class BucketError(RayflowError):
+    """A bucket does not answer, or refuses. No `ArtifactError`: what cannot be read just now is not damaged."""
+
+
+AWAY = (OSError, ArtifactError, BucketError)
+"""What storage raises that may come back."""
+
+
 class StageError(RayflowError):
     """A stage stopped: too many failed rows, a dead worker, a machine without what was asked for."""
 

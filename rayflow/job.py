@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from pathlib import Path
 
 from rich.console import Console
 
@@ -16,6 +15,7 @@ from rayflow.config import RunConfig
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.config.job_kinds import kind_of
 from rayflow.config.reward import RewardConfig
+from rayflow.core.place import Place
 from rayflow.core.words import verbatim
 from rayflow.errors import ConfigError
 from rayflow.pipeline.capacity import ask_cluster, fitted, needs, print_needs
@@ -139,7 +139,7 @@ def _say_name(plan: Plan, console: Console) -> None:
     console.print(f"[bold]{plan.config.name}[/]  {verbatim(plan.config.root)}", soft_wrap=True)
 
 
-def write_report(folder: Path, console: Console) -> None:
+def write_report(folder: Place, console: Console) -> None:
     """Write the report of a run, a reward model's training or an evaluation, finished or not."""
     _report(open_any(folder), console)
 
@@ -150,7 +150,7 @@ def _report(plan: Plan, console: Console) -> None:
     console.print(f"[bold]Report:[/] {verbatim(path)}", soft_wrap=True)
 
 
-def reselect(folder: Path, overrides: list[str], name: str | None, console: Console) -> Path:
+def reselect(folder: Place, overrides: list[str], name: str | None, console: Console) -> Place:
     """Select and pair anew from stored scores, in a run of its own that shares the earlier stages' files.
 
     Returns:

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from rayflow.cli.options import EVALUATION, DryRun, Force, Overrides, console
+from rayflow.cli.options import EVALUATION, DryRun, Force, Overrides, PlaceArgument, PlaceOption, console
 from rayflow.core.words import verbatim
 
 Subject = Annotated[
-    Path,
-    typer.Argument(help="An evaluation's YAML configuration, or a run's folder or YAML.", show_default=False),
+    Any,
+    PlaceArgument(help="An evaluation's YAML configuration, or a run's folder or YAML.", show_default=False),
 ]
 
 
@@ -51,10 +51,10 @@ def evaluate(
 
 def export(
     runs: Annotated[
-        list[Path],
-        typer.Argument(help="Folders of runs or evaluations with the same prompts.", show_default=False),
+        list[Any],
+        PlaceArgument(help="Folders of runs or evaluations with the same prompts.", show_default=False),
     ],
-    output: Annotated[Path, typer.Option(help="A new folder.")],
+    output: Annotated[Any, PlaceOption(help="A new folder.")],
     num: Annotated[int, typer.Option(min=1, help="Tasks at most.")] = 50,
     seed: Annotated[int, typer.Option(min=0, help="Of the draw, and of the order of responses.")] = 0,
     instructions: Annotated[
@@ -81,10 +81,10 @@ def export(
 
 
 def import_(
-    folder: Annotated[Path, typer.Argument(help="What `human export` wrote.", show_default=False)],
+    folder: Annotated[Any, PlaceArgument(help="What `human export` wrote.", show_default=False)],
     answers: Annotated[
-        list[Path] | None,
-        typer.Argument(help="Raters' .json or .csv files; default: answers* in the folder."),
+        list[Any] | None,
+        PlaceArgument(help="Raters' .json or .csv files; default: answers* in the folder."),
     ] = None,
 ) -> None:
     """Aggregate raters' answers: mean quality, majority vote, agreement."""

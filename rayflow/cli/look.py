@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from rayflow.cli.options import LOOK, AsJson, Flag, Overrides, RunFolder, console
+from rayflow.cli.options import LOOK, AsJson, Flag, Overrides, PlaceArgument, PlaceOption, RunFolder, console
 from rayflow.core.words import verbatim
 
 if TYPE_CHECKING:
@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 _MARKS = {"ok": "[green]ok     [/]", "warning": "[yellow]warning[/]", "error": "[bold red]error  [/]"}
 
 Subject = Annotated[
-    Path,
-    typer.Argument(
+    Any,
+    PlaceArgument(
         metavar="CONFIG", help="A YAML configuration of any job, or a job's folder.", show_default=False
     ),
 ]
@@ -72,7 +72,7 @@ def diagnose(
         float | None,
         typer.Option(help="Nats that the target may be away from the SFT policy; default: half of log(n/k)."),
     ] = None,
-    output: Annotated[Path | None, typer.Option(help="Folder to write to; default: the run's.")] = None,
+    output: Annotated[Any, PlaceOption(help="Folder to write to; default: the run's.")] = None,
 ) -> None:
     """Choose beta from stored scores, without training: reward, KL and acceptance of each. Loads no model."""
     from rayflow.tools.diagnose.read import diagnose
@@ -148,7 +148,7 @@ def _cluster(address: str) -> list[Finding]:
 
 def lineage(
     folder: Annotated[
-        Path, typer.Argument(help="A run's folder, or a refresh's for its table.", show_default=False)
+        Any, PlaceArgument(help="A run's folder, or a refresh's for its table.", show_default=False)
     ],
     row: Annotated[
         str, typer.Argument(metavar="ID", help="PROMPT, PROMPT/3 for a candidate, 'PROMPT/3>5' for a pair.")

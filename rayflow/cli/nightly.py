@@ -7,12 +7,22 @@ import json
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from rich.console import Console
 
-from rayflow.cli.options import NIGHTLY, AsJson, Config, DryRun, Flag, Overrides, console
+from rayflow.cli.options import (
+    NIGHTLY,
+    AsJson,
+    Config,
+    DryRun,
+    Flag,
+    Overrides,
+    PlaceArgument,
+    PlaceOption,
+    console,
+)
 from rayflow.schedule.ledger import Command, Missed
 
 if TYPE_CHECKING:
@@ -270,11 +280,9 @@ def refresh(
 
 
 def table(
-    folder: Annotated[
-        Path, typer.Argument(help="A refresh's folder, or the table in it.", show_default=False)
-    ],
+    folder: Annotated[Any, PlaceArgument(help="A refresh's folder, or the table in it.", show_default=False)],
     version: Annotated[int | None, typer.Option(help="Which version; default: the promoted one.")] = None,
-    export: Annotated[Path | None, typer.Option(help="Write the version to this new folder.")] = None,
+    export: Annotated[Any, PlaceOption(help="Write the version to this new folder.")] = None,
     format: Annotated[
         str, typer.Option(help="trl: prompt, chosen, rejected; groups: whole groups for rayflow.")
     ] = "trl",

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import functools
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 from rich.console import Console
+
+from rayflow.core.place import Place, as_place
 
 console = Console(highlight=False)
 
@@ -16,6 +18,16 @@ JOBS, NIGHTLY = "Cluster jobs", "Nightly"
 """Headings of `rayflow --help`."""
 Flag = functools.partial(typer.Option, metavar="")
 """An option that is given or not: without "<bool>" behind its name; named, so that it has no "--no-" form."""
+
+
+def path(text: str) -> Place:
+    """A path or a bucket's URL; the help shows this function's name."""
+    return as_place(text)
+
+
+PlaceArgument = functools.partial(typer.Argument, parser=path)
+PlaceOption = functools.partial(typer.Option, parser=path)
+"""For a parameter of type `Any`: Typer takes no union."""
 
 
 def refuse_folder(job_id: str) -> str:
@@ -36,14 +48,12 @@ def refuse_folder(job_id: str) -> str:
 
 Config = Annotated[Path, typer.Argument(help="The run's YAML configuration.", show_default=False)]
 Job = Annotated[
-    Path,
-    typer.Argument(
+    Any,
+    PlaceArgument(
         metavar="CONFIG", help="A YAML configuration; or the folder of a job, to go on.", show_default=False
     ),
 ]
-RunFolder = Annotated[
-    Path, typer.Argument(help="A run's folder, such as runs/quickstart.", show_default=False)
-]
+RunFolder = Annotated[Any, PlaceArgument(help="A run's folder, such as runs/quickstart.", show_default=False)]
 Overrides = Annotated[
     list[str] | None,
     typer.Option("--set", metavar="a.b=value", help="Override a setting, or @FILE's settings; repeatable."),

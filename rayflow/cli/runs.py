@@ -1,19 +1,31 @@
-"""The panel "Runs": run, train-reward, select, export, merge."""
+"""The panel "Runs": run, train-reward, select, export, merge, publish."""
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import typer
 
 import rayflow
-from rayflow.cli.options import RUNS, DryRun, Force, Job, Only, Overrides, RunFolder, Until, console
+from rayflow.cli.options import (
+    RUNS,
+    DryRun,
+    Flag,
+    Force,
+    Job,
+    Only,
+    Overrides,
+    PlaceArgument,
+    PlaceOption,
+    RunFolder,
+    Until,
+    console,
+)
 
 
 def register(app: typer.Typer) -> None:
     """Add these commands."""
-    for command in (run, train_reward, select, export, merge):
+    for command in (run, train_reward, select, export, merge, publish):
         app.command(rich_help_panel=RUNS)(command)
 
 
@@ -64,7 +76,7 @@ def select(
 def export(
     run_folder: RunFolder,
     format: Annotated[str, typer.Option(help="trl: prompt, chosen, rejected.")] = "trl",
-    output: Annotated[Path | None, typer.Option(help="A .jsonl or .parquet file.")] = None,
+    output: Annotated[Any, PlaceOption(help="A .jsonl or .parquet file.")] = None,
 ) -> None:
     """Write the preference pairs for other trainers."""
     from rayflow.tools.export import export
@@ -74,7 +86,7 @@ def export(
 
 def merge(
     run_folder: RunFolder,
-    output: Annotated[Path, typer.Argument(help="A new folder for the whole model.", show_default=False)],
+    output: Annotated[Any, PlaceArgument(help="A new folder for the whole model.", show_default=False)],
     dtype: Annotated[
         Literal["bfloat16", "float16", "float32"] | None,
         typer.Option(help="Of its weights; default: as the adapter's model has them."),
@@ -87,3 +99,34 @@ def merge(
     from rayflow.tools.merge import merge
 
     merge(run_folder, output, dtype, tolerance, console)
+
+
+def publish(
+    folder: Annotated[
+        Any,
+        PlaceArgument(
+            help="The folder of a run, of a reward model's training or of a refresh.", show_default=False
+        ),
+    ],
+    repo: Annotated[
+        str | None, typer.Argument(help="org/name on the Hub; default: the job's name, in your account.")
+    ] = None,
+    preferences: Annotated[bool, Flag("--preferences", help="A run's pairs, and not its model.")] = False,
+    version: Annotated[
+        int | None, typer.Option(help="Of a refresh's table; default: the promoted one.")
+    ] = None,
+    public: Annotated[bool, Flag("--public", help="Everybody may see it.")] = False,
+    license: Annotated[
+        str | None, typer.Option(help="Such as apache-2.0; default: of a model, that of its base model.")
+    ] = None,
+    base_model: Annotated[
+        str | None,
+        typer.Option(metavar="ORG/NAME", help="The base model on the Hub, where the run named a folder."),
+    ] = None,
+    dry_run: Annotated[bool, Flag("--dry-run", help="Show the files and the card; send nothing.")] = False,
+) -> None:
+    """Send a model, an adapter or preferences to the Hugging Face Hub: private, in one commit, with a card."""
+    from rayflow.tools.publish.contents import Wishes
+    from rayflow.tools.publish.send import publish
+
+    publish(folder, repo, Wishes(preferences, version, license, base_model), console, public, dry_run)

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from rayflow.cli.options import EVALUATION, DryRun, Overrides, console
+from rayflow.cli.options import EVALUATION, DryRun, Overrides, PlaceArgument, PlaceOption, console
+from rayflow.core.place import Place
 from rayflow.core.words import verbatim
 
-StudyConfig = Annotated[Path, typer.Argument(help="The study's YAML configuration.", show_default=False)]
+StudyConfig = Annotated[Any, PlaceArgument(help="The study's YAML configuration.", show_default=False)]
 
 
 def register(app: typer.Typer) -> None:
@@ -40,14 +40,14 @@ def run(config: StudyConfig, set_: Overrides = None, dry_run: DryRun = False) ->
 
 def report(
     config: Annotated[
-        Path,
-        typer.Argument(
+        Any,
+        PlaceArgument(
             help="The study's YAML configuration, its folder, or a study.json.", show_default=False
         ),
     ],
     set_: Overrides = None,
     output: Annotated[
-        Path | None, typer.Option(help="Folder to write to; default: the study's, or the file's.")
+        Any, PlaceOption(help="Folder to write to; default: the study's, or the file's.")
     ] = None,
 ) -> None:
     """Write study.html, study.json and tables.md from what the study has so far, or from its study.json alone."""
@@ -69,6 +69,6 @@ def report(
     _say(*write(found, output or folder))
 
 
-def _say(path: Path, lead: str) -> None:
+def _say(path: Place, lead: str) -> None:
     console.print(f"\n{verbatim(lead)}")
     console.print(f"[bold]Study:[/] {verbatim(path)}", soft_wrap=True)

@@ -23,6 +23,7 @@ from rayflow.cluster.sizing import (
     find_gpu,
     groups,
 )
+from rayflow.core.bucket_credentials import INSTANCE
 from rayflow.errors import ConfigError
 from rayflow.schedule.exports import scheduled_day
 from rayflow.schedule.ledger import Schedule
@@ -424,6 +425,7 @@ def _container(options: ClusterOptions, name: str, image: str) -> Manifest:
         "env": [
             {"name": "HF_HOME", "value": f"{SHARED}/huggingface"},
             {"name": "RAY_USAGE_STATS_ENABLED", "value": "0"},
+            *({"name": name, "value": value} for name, value in bucket_variables(options).items()),
         ],
         "envFrom": [{"secretRef": {"name": options.env_secret, "optional": True}}],
         "securityContext": _container_security(),
@@ -435,13 +437,21 @@ def _container(options: ClusterOptions, name: str, image: str) -> Manifest:
     }
 
 
+def bucket_variables(options: ClusterOptions) -> dict[str, str]:
+    """What machines need in their environment to use buckets, but for keys."""
+    copies = {"XDG_CACHE_HOME": f"{SHARED}/cache"} if options.runs_dir else {}
+    return copies | ({INSTANCE: "1"} if options.instance_credentials else {})
+
+
 def _template(options: ClusterOptions, role: str, container: Manifest) -> Manifest:
+    claim = {"persistentVolumeClaim": {"claimName": names(options)["volume"]}}
     spec = {
+        **({"serviceAccountName": options.service_account} if options.service_account else {}),
         "terminationGracePeriodSeconds": _GRACE_SECONDS,
         "securityContext": _pod_security(),
         "containers": [container],
         "volumes": [
-            {"name": "shared", "persistentVolumeClaim": {"claimName": names(options)["volume"]}},
+            {"name": "shared", **({"emptyDir": {}} if options.runs_dir else claim)},
             {"name": "compute", "configMap": {"name": names(options)["compute"]}},
             # Memory that processes share: NCCL, vLLM's workers, Ray's objects. Kubernetes gives 64 MiB.
             {"name": "shm", "emptyDir": {"medium": "Memory", "sizeLimit": "16Gi"}},

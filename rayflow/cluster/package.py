@@ -19,7 +19,7 @@ import re
 import shutil
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Any
 
 import yaml
@@ -30,6 +30,7 @@ from rayflow.cluster.plugins import find_plugins
 from rayflow.config import JobConfig, PromptSource
 from rayflow.config.load import as_settings
 from rayflow.core.compatibility import as_given
+from rayflow.core.place import Place, as_place, is_url
 from rayflow.core.provided import provided
 from rayflow.errors import ConfigError, DataError
 from rayflow.sources.files import data_files
@@ -97,7 +98,7 @@ def pack(
     dumped = {name: as_given(part, as_settings(part)) for name, part in parts.items()}
     settings = own | dumped  # no part is named like a setting of the study
     plugins = find_plugins(settings)
-    store = PurePosixPath(config.runs_dir, STORE)
+    store = as_place(config.runs_dir) / STORE
     sources = [(k, source) for k, source in sources_of(found) if not (parts and _MADE.fullmatch(source.path))]
     inputs, elsewhere = _take_inputs(sources, settings, folder, shared, store)
     inputs += _take_templates(found, settings, folder, store)
@@ -127,10 +128,10 @@ def _write_settings(own: dict[str, Any], parts: dict[str, dict[str, Any]], folde
 
 
 def _check_runs_dir(config: JobConfig) -> None:
-    if not config.runs_dir.startswith(("/", "~")):
+    if not config.runs_dir.startswith(("/", "~")) and not is_url(config.runs_dir):
         raise ConfigError(
             f"runs_dir '{config.runs_dir}' is relative, and a job's own folder vanishes with it. Name storage that "
-            "every machine of the cluster sees: --set runs_dir=/shared/runs"
+            "every machine of the cluster sees: --set runs_dir=/shared/runs, or s3://BUCKET/runs"
         )
 
 
@@ -139,13 +140,16 @@ def _take_inputs(
     settings: dict[str, Any],
     folder: Path,
     shared: Sequence[str],
-    store: PurePosixPath,
+    store: Place,
 ) -> tuple[list[str], list[str]]:
     """Copy the data files, and name them in the settings as the cluster will see them."""
     taken, elsewhere, size = [], [], 0
     for keys, source in sources:
         if is_on_hub(source.path):
             elsewhere.append(f"data {source.path} of the hub")
+            continue
+        if is_url(source.path):
+            elsewhere.append(f"data {source.path}")
             continue
         path = provided(Path(source.path).expanduser()).absolute()
         if _is_shared(path, shared):
@@ -166,7 +170,7 @@ def _take_inputs(
 
 
 def _take_templates(
-    found: Iterable[tuple[Keys, Any]], settings: dict[str, Any], folder: Path, store: PurePosixPath
+    found: Iterable[tuple[Keys, Any]], settings: dict[str, Any], folder: Path, store: Place
 ) -> list[str]:
     """Copy the judges' own templates, likewise; a name of one that comes with rayflow is no file."""
     taken = []
@@ -292,7 +296,7 @@ def check_models(found: KeyedSettings) -> None:
         ConfigError: one of them is a relative path.
     """
     for keys, value in found:
-        if not isinstance(value, str) or value.startswith(("/", "~")):
+        if not isinstance(value, str) or value.startswith(("/", "~")) or is_url(value):
             continue
         is_model = keys[-1] in _MODEL_KEYS and (value.startswith(".") or Path(value).exists())
         if is_model or keys[-2:] in _RUN_KEYS:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from rayflow.cluster.kubernetes import CACHES, Manifest
+from rayflow.cluster.kubernetes import CACHES, USER, Manifest, bucket_variables
 from rayflow.cluster.sizing import SHARED, ClusterOptions, Group, find_gpu, groups
 from rayflow.errors import ConfigError
 
@@ -45,7 +45,7 @@ def ray_up(options: ClusterOptions) -> Manifest:
                 "--env RAY_AUTH_MODE=token",
                 "--env RAY_USAGE_STATS_ENABLED=0",
                 f"--env HF_HOME={SHARED}/huggingface",
-                *(f"--env {name}={folder}" for name, folder in CACHES.items()),
+                *(f"--env {name}={value}" for name, value in (CACHES | bucket_variables(options)).items()),
             ],
             "worker_run_options": _RDMA,
         },
@@ -64,6 +64,8 @@ def ray_up(options: ClusterOptions) -> Manifest:
 
 
 def _mount(options: ClusterOptions) -> list[str]:
+    if options.runs_dir:
+        return [f"sudo install -d -o {USER} -g {USER} {SHARED}"]
     return [
         "sudo apt-get install --yes nfs-common",
         f"sudo mkdir -p {SHARED}",

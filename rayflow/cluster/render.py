@@ -82,6 +82,9 @@ Training over several machines goes over TCP, unless the trainers' node_config n
 with a subnet and a security group of yours), which the containers then use; on Kubernetes set rdma.
 """,
 }
+_IN_BUCKET = """
+Runs lie in {runs_dir}, so there is no storage.yaml and no nfs: {shared} is each machine's own disk,
+which needs room for the model and for one checkpoint. Every machine needs credentials for the bucket."""
 
 
 def render(options: ClusterOptions) -> dict[str, str]:
@@ -92,7 +95,7 @@ def render(options: ClusterOptions) -> dict[str, str]:
     """
     compute = _text(options, "compute.yaml", compute_settings(options))
     documents: dict[str, Any] = {
-        "storage.yaml": volume_claim(options),
+        **({} if options.runs_dir else {"storage.yaml": volume_claim(options)}),
         "config.yaml": config_map(options, compute),
         "network-policy.yaml": network_policy(options),
         "raycluster.yaml": ray_cluster(options),
@@ -127,7 +130,10 @@ def _text(options: ClusterOptions, name: str, data: dict[str, Any]) -> str:
 def _note(options: ClusterOptions, name: str) -> str:
     places = {"shared": SHARED, "workdir": WORKDIR, "compute": COMPUTE, "user": USER}
     settings = {**options.model_dump(), "aws_gpu": options.gpu_type or DEFAULT_GPU}
-    return _NOTES[name].strip().format(**places, **settings)
+    note = _NOTES[name].strip()
+    if options.runs_dir and name in ("raycluster.yaml", "ray-up.yaml"):
+        note += _IN_BUCKET
+    return note.format(**places, **settings)
 
 
 class _Dumper(yaml.SafeDumper):

@@ -52,6 +52,11 @@ class ClusterOptions(Options):
         schedule, time_zone: of the nightly refresh, as cron writes it; the zone says which day it is for, too.
         storage, storage_class: size and class of the shared volume; None is the cluster's default class. The command
             makes room for the checkpoints of the model where the size is left out.
+        runs_dir: a folder in a bucket, such as s3://bucket/runs, in place of the shared volume; each machine then keeps
+            its copies of models on its own disk.
+        instance_credentials: the machines reach the bucket as themselves (an instance's role, GKE's workload identity),
+            and not by keys in `env_secret`.
+        service_account: of the cluster's pods, where the cloud gives the right to the bucket to one.
         redis_address: of a Redis for GCS fault tolerance; None goes without.
         token_secret: the Secret with the authentication token, under the key `auth_token`.
         env_secret: a Secret whose keys become environment variables (HF_TOKEN, REWARD_TOKEN); may be missing.
@@ -92,6 +97,9 @@ class ClusterOptions(Options):
     time_zone: str = Field(default="Etc/UTC", pattern=r"^[A-Za-z0-9_+-]+(/[A-Za-z0-9_+-]+)*$")
     storage: str = "500Gi"
     storage_class: str | None = None
+    runs_dir: str | None = Field(default=None, pattern=r"^(s3|gs|az)://\w[\w.-]*(/[^?]*)?$")
+    instance_credentials: bool = False
+    service_account: str | None = None
     redis_address: str | None = None
     token_secret: str = "rayflow-auth"
     env_secret: str = "rayflow-env"
@@ -226,7 +234,7 @@ def compute_settings(options: ClusterOptions) -> dict[str, Any]:
         node |= {"gpu": options.gpu_type} if options.gpu_type else {}
         nodes.append(node | ({"resources": group.resources} if group.resources else {}))
     return {
-        "runs_dir": f"{SHARED}/runs",
+        "runs_dir": options.runs_dir or f"{SHARED}/runs",
         # A reward model's training does not sample, and knows no such block.
         **({"sample": {"engine": engine}} if engine and _has_vllm(options) else {}),
         "compute": {"runner": "ray", "address": "auto", "shard_size": SHARD_SIZE, **pools, "nodes": nodes},

@@ -15,6 +15,7 @@ from rayflow.cluster.unpack import REQUIRED, SUBMITTED
 from rayflow.config import JobConfig
 from rayflow.config.job_kinds import JOB_KINDS, kind_of
 from rayflow.config.refresh import RefreshConfig, checked_date, for_date
+from rayflow.core.place import as_place
 from rayflow.core.secrets import SEALED, find_token, seal
 from rayflow.errors import ConfigError
 
@@ -79,7 +80,7 @@ def prepare(
         working_dir=str(folder),
         env=env,
         name=config.name,
-        root=str(Path(package.config.runs_dir, config.name)),
+        root=str(as_place(package.config.runs_dir) / config.name),
     )
     return package, request
 

@@ -10,6 +10,8 @@ from pathlib import Path
 import yaml
 
 from rayflow.cluster.package import INPUTS, STORE
+from rayflow.core.bucket import Bucket
+from rayflow.core.place import Place, as_place, copy
 from rayflow.core.secrets import unseal
 from rayflow.errors import ConfigError
 
@@ -38,15 +40,18 @@ def arrive(folder: Path | None = None) -> None:
     folder = folder or Path.cwd()
     runs_dir = yaml.safe_load((folder / "config.yaml").read_text(encoding="utf-8"))["runs_dir"]
     if (folder / INPUTS).is_dir():
-        place(folder / INPUTS, Path(runs_dir).expanduser() / STORE)
+        place(folder / INPUTS, as_place(runs_dir).expanduser() / STORE)
 
 
-def place(inputs: Path, store: Path) -> None:
+def place(inputs: Path, store: Place) -> None:
     """Copy what is not there yet, whole or not at all; names are hashes of the content.
 
     Raises:
         ConfigError: the place cannot be written.
     """
+    if isinstance(store, Bucket):
+        copy(inputs, store)  # always: a folder that is there may be a part, from a job that was killed
+        return
     try:
         store.mkdir(parents=True, exist_ok=True)
         for source in inputs.iterdir():

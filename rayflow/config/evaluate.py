@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from pathlib import Path
 from typing import Any, Literal
 
 from pydantic import Field, field_validator, model_validator
@@ -20,6 +19,7 @@ from rayflow.config.run import (
 )
 from rayflow.core.chat import ChatOptions
 from rayflow.core.options import EngineOptions, JudgeOptions, MemberOptions, Options
+from rayflow.core.place import as_place
 from rayflow.engines.base import SamplingOptions
 from rayflow.evaluation.side_by_side import Reading
 from rayflow.judges.base import JudgeSampling
@@ -72,7 +72,7 @@ class SideOptions(Options):
 
 def _named(text: str) -> Literal["run", "model"]:
     """What a path names. A run's folder has no config.json, which every model's has."""
-    folder = Path(text).expanduser()
+    folder = as_place(text).expanduser()
     if (folder / "config.json").exists():
         return "model"
     is_run = (folder / "config.yaml").exists() or any(folder.glob("round-*/config.yaml"))

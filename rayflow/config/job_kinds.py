@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
+from rayflow.core.place import Place
 from rayflow.core.registry import load_object
 
 
@@ -45,7 +45,7 @@ class JobKind:
         """The plan of a configuration of this kind."""
         return load_object(str(self.plan_name), "plan")(config)
 
-    def report(self, plan: Any) -> tuple[Path, str]:
+    def report(self, plan: Any) -> tuple[Place, str]:
         """Write the report of a plan of this kind.
 
         Returns:

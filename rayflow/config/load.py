@@ -16,7 +16,6 @@ import os
 from collections.abc import Iterable, Mapping
 from functools import reduce
 from itertools import groupby
-from pathlib import Path
 from typing import Any, TypeVar
 
 import yaml
@@ -24,7 +23,9 @@ from pydantic import BaseModel, ValidationError
 
 from rayflow.config.job_kinds import JOB_KINDS, RUN, JobKind, kind_in
 from rayflow.config.run import JobConfig, RunConfig
+from rayflow.core.bucket import Bucket
 from rayflow.core.options import DEFAULT_KINDS, STORED, InvalidChoiceError
+from rayflow.core.place import Place, as_place
 from rayflow.core.provided import provided
 from rayflow.core.secrets import hide, secret_settings, shown
 from rayflow.core.text_encoding import read_text
@@ -108,7 +109,7 @@ _NEAR = 0.7
 
 
 def load_config(
-    path: str | Path,
+    path: str | Place,
     overrides: list[str] | None = None,
     schema: type[Config] = RunConfig,
     stored: bool = False,
@@ -146,7 +147,7 @@ def load_options(data: dict[str, Any], overrides: list[str] | None, schema: type
     return _validate(overridden(data, overrides), schema, what)
 
 
-def kind_of_file(path: str | Path) -> JobKind:
+def kind_of_file(path: str | Place) -> JobKind:
     """The kind of job that a file describes.
 
     Raises:
@@ -155,7 +156,7 @@ def kind_of_file(path: str | Path) -> JobKind:
     return kind_in(read_settings(path))
 
 
-def schema_of(path: str | Path) -> type[JobConfig]:
+def schema_of(path: str | Place) -> type[JobConfig]:
     """The configuration of the job that a file describes, as `kind_of_file`."""
     return kind_of_file(path).schema
 
@@ -229,13 +230,13 @@ def _describe(
     return found
 
 
-def read_settings(path: str | Path) -> dict[str, Any]:
+def read_settings(path: str | Place) -> dict[str, Any]:
     """The settings of a file over those of the files that it extends, unchecked.
 
     Raises:
         ConfigError: a file is missing or not YAML, has a key twice, or extends itself.
     """
-    return reduce(_merge, _layers(Path(path)))
+    return reduce(_merge, _layers(as_place(path)))
 
 
 def overridden(data: dict[str, Any], overrides: Iterable[str] | None) -> dict[str, Any]:
@@ -252,14 +253,14 @@ def overridden(data: dict[str, Any], overrides: Iterable[str] | None) -> dict[st
     for is_file, texts in groupby(overrides or (), key=lambda text: text.startswith("@")):
         if is_file:
             for text in texts:
-                layers = _layers(Path(text[1:]))
+                layers = _layers(as_place(text[1:]))
                 data = reduce(_merge, layers[1:] or layers, data)
         else:
             apply(data, dict(_parse_override(text) for text in texts), whole=True)
     return data
 
 
-def as_override(key: str, text: str | Path) -> str:
+def as_override(key: str, text: str | Place) -> str:
     """The override that sets `key` to a text, whatever YAML would take it for: a date, a number, a comment."""
     return f"{key}={json.dumps(str(text), ensure_ascii=False)}"
 
@@ -283,6 +284,8 @@ def plain(value: Any) -> Any:
         return {str(key): plain(below) for key, below in value.items()}
     if isinstance(value, list | tuple):
         return [plain(below) for below in value]
+    if isinstance(value, Bucket):
+        return str(value)
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     return value.tolist() if hasattr(value, "tolist") else value
@@ -326,7 +329,7 @@ def _kind_of(block: dict[str, Any], name: str) -> Any:
     return block.get("kind", DEFAULT_KINDS.get(_FAMILIES.get(name, "")))
 
 
-def _layers(path: Path, above: tuple[Path, ...] = ()) -> list[dict[str, Any]]:
+def _layers(path: Place, above: tuple[Place, ...] = ()) -> list[dict[str, Any]]:
     """The settings of a file, last, and of the files that it `extends`, each named from the folder of the next one.
 
     Raises:
@@ -370,7 +373,7 @@ class _Loader(yaml.SafeLoader):
         return node
 
 
-def _read_yaml(path: Path) -> dict[str, Any]:
+def _read_yaml(path: Place) -> dict[str, Any]:
     try:
         data = yaml.load(read_text(provided(path)), _Loader)  # noqa: S506, it is a safe loader
     except FileNotFoundError:

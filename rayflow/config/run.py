@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import codecs
-from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import yaml
@@ -24,6 +23,7 @@ from rayflow.core.options import (
     TrackerOptions,
     build,
 )
+from rayflow.core.place import Place, as_place, is_url
 from rayflow.core.vllm_adapter import why_not_served
 from rayflow.engines.base import SamplingOptions
 from rayflow.errors import ConfigError
@@ -44,7 +44,7 @@ class PromptSource(Options):
     Attributes:
         path: a data file (JSON, Parquet, Arrow, a table, a spreadsheet, lines of text; packed or not), or a folder with
             files of one form at any depth, such as what the package `datasets` saves; or the id of a data set on the
-            Hugging Face Hub, "org/name".
+            Hugging Face Hub, "org/name". A file or folder may lie in a bucket.
         layout: how a row is read; by default as its keys tell.
         split: which split, where there are several: of a folder's files, of a spreadsheet's sheets, or of the rows.
         limit: use only the first rows; None uses all.
@@ -355,8 +355,9 @@ class JobConfig(Options):
 
     Attributes:
         name: names the run's folder, `<runs_dir>/<name>`.
+        runs_dir: a folder that all machines see, or one in a bucket: s3://.., gs://.., az://...
         seed: every random draw derives from it, the stage and the prompt.
-        model: what training starts from: a local folder or a hub id.
+        model: what training starts from: a folder, also in a bucket, or a hub id.
         track: where training metrics and the report's numbers go besides the report; never part of a fingerprint.
     """
 
@@ -368,18 +369,16 @@ class JobConfig(Options):
 
     @field_validator("runs_dir")
     @classmethod
-    def _is_mounted(cls, value: str) -> str:
-        if "://" in value:
-            raise ValueError(
-                f"'{value}' is no folder: runs are written to a file system, with renames and locks, which a mounted "
-                "bucket does not have either. Use shared storage (NFS, EFS, FSx, Filestore, CephFS)"
-            )
-        return value
+    def _is_a_place(cls, value: str) -> str:
+        try:
+            return str(as_place(value)) if is_url(value) else value
+        except ConfigError as error:
+            raise ValueError(str(error)) from None
 
     @property
-    def root(self) -> Path:
+    def root(self) -> Place:
         """The run's folder."""
-        return Path(self.runs_dir).expanduser().absolute() / self.name
+        return as_place(self.runs_dir).expanduser().absolute() / self.name
 
     def to_yaml(self) -> str:
         """The resolved configuration, every default written out."""

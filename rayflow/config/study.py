@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import itertools
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import Field, model_validator
 
 from rayflow.config.run import JobConfig
+from rayflow.core.compatibility import Earlier
 from rayflow.core.options import Options
 
 
@@ -19,7 +20,8 @@ class PartOptions(Options):
 
     Attributes:
         preferences: a run up to its pairs, which are the preference data of the study.
-        proxy: the training of the reward model on them (`rayflow train-reward`).
+        proxy: the training of the reward model on them (`rayflow train-reward`). With the layout `groups`
+            the file has a row for each prompt, so that a response is read once for all its pairs.
         run: what the rows have in common (`rayflow run`).
         evaluation: how every row is measured (`rayflow evaluate`), with two rewards, `proxy` and `gold`.
     """
@@ -91,6 +93,8 @@ class StudyConfig(JobConfig):
     Attributes:
         seeds: of the replicates; each repeats selection, pairing and training.
         parts: what it is made of.
+        proxies: further reward models, by name: what each changes of `parts.proxy`, such as {data.train.limit: 20}.
+            A row names one as "{proxy_NAME}".
         rows, sweeps, tables: what is compared, and how it is shown.
         notes: sentences for the page, under "What we make of it", such as why an order differs from a paper's.
         keep_models: leave every trained model on disk; otherwise it is deleted when it has been measured.
@@ -98,6 +102,9 @@ class StudyConfig(JobConfig):
 
     seeds: tuple[int, ...] = Field(default=(1, 2, 3), min_length=1)
     parts: PartOptions
+    proxies: Annotated[
+        dict[Annotated[str, Field(pattern=r"^[A-Za-z0-9_]+$")], dict[str, Any]], Earlier(absent={})
+    ] = {}
     rows: dict[str, RowOptions] = Field(min_length=1)
     sweeps: dict[str, SweepOptions] = {}
     tables: dict[str, TableOptions] = {}

@@ -17,6 +17,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from rayflow.core.bucket import Bucket
+from rayflow.core.bucket_cache import cache_folder
+from rayflow.core.place import Place, scratch
 from rayflow.errors import ArtifactError
 
 FULL = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
@@ -26,7 +29,7 @@ _NO_FOLDERS = frozenset({errno.EINVAL, errno.ENOTSUP, errno.ENOSYS})
 """What file systems say that cannot do this for a folder."""
 
 
-def read_json(path: Path) -> dict[str, Any]:
+def read_json(path: Place) -> dict[str, Any]:
     """A JSON object from a file.
 
     Raises:
@@ -41,7 +44,7 @@ def read_json(path: Path) -> dict[str, Any]:
     return found
 
 
-def write_json(path: Path, data: dict[str, Any]) -> None:
+def write_json(path: Place, data: dict[str, Any]) -> None:
     """Write a JSON file so that readers see the old one or the whole new one.
 
     Raises:
@@ -52,12 +55,17 @@ def write_json(path: Path, data: dict[str, Any]) -> None:
 
 
 @contextlib.contextmanager
-def replacing(path: Path) -> Iterator[Path]:
+def replacing(path: Place) -> Iterator[Path]:
     """Where to write instead of `path`: it takes its place when the block has ended without an error.
 
     Raises:
         ArtifactError: it cannot be written; the old one is as it was.
     """
+    if isinstance(path, Bucket):
+        with writing(path), scratch() as folder:
+            yield folder / path.name
+            path.upload(folder / path.name)
+        return
     pending = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
     with writing(path), contextlib.ExitStack() as undo:
         undo.callback(pending.unlink, missing_ok=True)
@@ -67,8 +75,13 @@ def replacing(path: Path) -> Iterator[Path]:
         undo.pop_all()
 
 
-def sha256_of(path: Path) -> str:
+def sha256_of(path: Place) -> str:
     """SHA-256 of a file's content, 64 hexadecimal digits."""
+    if isinstance(path, Bucket):
+        digest = hashlib.sha256()
+        for part in path.parts(path.stat()):
+            digest.update(part)
+        return digest.hexdigest()
     with open(path, "rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
@@ -95,7 +108,7 @@ def sync_tree(folder: Path) -> None:
 
 
 @contextlib.contextmanager
-def writing(path: Path) -> Iterator[None]:
+def writing(path: Place) -> Iterator[None]:
     """Around what writes `path`: the system's refusal becomes a sentence.
 
     Raises:
@@ -107,7 +120,7 @@ def writing(path: Path) -> Iterator[None]:
         raise storage_error(error, path) from error
 
 
-def storage_error(error: OSError, path: Path) -> ArtifactError:
+def storage_error(error: OSError, path: Place) -> ArtifactError:
     """What the system said, with what to do."""
     if error.errno in FULL:
         return ArtifactError(
@@ -138,8 +151,10 @@ class FileDigests:
         if self._fresh:
             _store(self._fresh)
 
-    def of(self, path: Path) -> str:
+    def of(self, path: Place) -> str:
         """64 hexadecimal digits: SHA-256 of a file's content."""
+        if isinstance(path, Bucket):
+            return sha256_of(path)
         real = path.resolve()
         stat = real.stat()
         entry = self._known.get(str(real))
@@ -151,14 +166,10 @@ class FileDigests:
         return digest
 
 
-def _cache() -> Path:
-    return Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "rayflow"
-
-
 def _load() -> dict[str, list[Any]]:
     """The cache {real path: [size, mtime_ns, sha256]}; empty where it is missing or unreadable."""
     try:
-        cached = json.loads((_cache() / "digests.json").read_text())
+        cached = json.loads((cache_folder() / "digests.json").read_text())
     except (OSError, ValueError):
         return {}
     return cached if isinstance(cached, dict) else {}
@@ -166,7 +177,7 @@ def _load() -> dict[str, list[Any]]:
 
 def _store(fresh: dict[str, list[Any]]) -> None:
     """Merge `fresh` into the cache by rename. It only saves time, so a read-only home is not an error."""
-    folder = _cache()
+    folder = cache_folder()
     with contextlib.suppress(OSError):
         folder.mkdir(parents=True, exist_ok=True)
         with tempfile.NamedTemporaryFile("w", dir=folder, prefix="digests.", delete=False) as file:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
+from rayflow.core.place import Place
 from rayflow.errors import ArtifactError
 
 
@@ -26,7 +26,7 @@ class Format:
     first: int = 1
     steps: Mapping[int, Callable[[Any], Any]] = field(default_factory=dict)
 
-    def upgraded(self, data: dict[str, Any], path: Path) -> dict[str, Any]:
+    def upgraded(self, data: dict[str, Any], path: Place) -> dict[str, Any]:
         """The content of a JSON file, which has its number in `format`, as today's version would have written it.
 
         Raises:
@@ -36,7 +36,7 @@ class Format:
             data = step(data)
         return data | {"format": self.number}
 
-    def steps_from(self, found: Any, path: Path) -> list[Callable[[Any], Any]]:
+    def steps_from(self, found: Any, path: Place) -> list[Callable[[Any], Any]]:
         """What brings content with the number `found` up to today's, in order.
 
         Raises:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from rayflow.core.model_folder import base_of, fetched, read_config, refuse_random_weights, resolve_model
+from rayflow.core.model_folder import base_of, fetched, read_config, refuse_random_weights
 from rayflow.errors import MissingPackageError, ModelError
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def load_policy(
         loaded.float()  # what was made whole is in bfloat16
     if whole != model:
         import_peft()  # transformers asks for it in its own words
-        loaded.load_adapter(resolve_model(model), is_trainable=trainable)
+        loaded.load_adapter(fetched(model), is_trainable=trainable)
     keep_soft_caps(loaded)
     return loaded
 

@@ -1,9 +1,12 @@
-"""What a model string means: a local folder, or a model on the Hugging Face hub. Checked before anything heavy starts.
+"""What a model string means: a folder, also in a bucket, or a model on the hub. Checked before anything heavy starts.
 
 A folder's identity is its content, so that a stage's fingerprint survives a move and notices a changed
 weight. A hub id is "org/name", or "org/name@revision" for a branch, a tag or a commit; without a revision it
 is what `main` is when somebody loads it, so what has to stay the same for weeks names a commit. Nothing here
 imports torch: the command line asks these questions before any cluster starts.
+
+The weights of a model in a bucket are fetched only by the machines that load them; all else is known from its small
+files and from the headers of the large ones.
 """
 
 from __future__ import annotations
@@ -18,11 +21,15 @@ import re
 import struct
 import sys
 from collections.abc import Collection, Iterator, Mapping
+from fnmatch import fnmatchcase
 from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from rayflow.core.ahead import ahead
+from rayflow.core.bucket import Bucket
 from rayflow.core.files import FileDigests, read_json
+from rayflow.core.place import Place, as_place, forget_local, is_url, local, width_of
 from rayflow.errors import ModelError
 
 # A fast tokenizer is one file; the others are the vocabularies that slow tokenizers read.
@@ -58,6 +65,8 @@ def resolve_model(model: str) -> str:
     A folder's path is absolute: a worker may work elsewhere, where a relative one would be taken for a hub id.
     """
     path = os.path.expanduser(os.path.expandvars(model))
+    if is_url(path):
+        return str(as_place(path))
     return os.path.abspath(path) if os.path.isdir(path) else path
 
 
@@ -69,7 +78,7 @@ def is_hub_id(model: str) -> bool:
 
 def base_of(model: str) -> str | None:
     """The model that an adapter belongs to; None for a whole model, and for a hub id."""
-    path = Path(resolve_model(model)) / ADAPTER
+    path = as_place(resolve_model(model)) / ADAPTER
     if not path.is_file():
         return None
     settings = read_json(path)
@@ -84,7 +93,25 @@ def loadable(model: str) -> str:
         ModelError: that is not possible.
     """
     path = resolve_model(model)
-    return local_copy(path) if is_hub_id(path) else path
+    return local_copy(path) if is_hub_id(path) else fetched(path)
+
+
+def small_files(model: str) -> Path:
+    """A folder of this machine with a model's configuration and tokenizer; its weights need not be there."""
+    return local(
+        as_place(resolve_model(model)), lambda name: _is_read(name) and not name.endswith(".safetensors")
+    )
+
+
+def described(model: str) -> str:
+    """As `loadable`, for who reads no weights."""
+    return str(small_files(model)) if is_url(resolve_model(model)) else loadable(model)
+
+
+def _is_read(name: str) -> bool:
+    """Whether a file of a model's folder may be read by anything here; a trainer's checkpoints below it are not."""
+    is_below = "/" in name and not name.startswith("additional_chat_templates/")
+    return not is_below and not any(fnmatchcase(name, each) for each in (*_OTHER_WEIGHTS, *_SECOND_COPIES))
 
 
 def check_model_folder(model: str) -> None:
@@ -99,7 +126,7 @@ def check_model_folder(model: str) -> None:
     if is_hub_id(model):
         fetch_config(model)
         return
-    folder = Path(resolve_model(model))
+    folder = as_place(resolve_model(model))
     if not model or not folder.is_dir():
         what = "is a file, not a folder" if folder.is_file() else "does not exist"
         if folder.name == DEMONSTRATION:
@@ -122,7 +149,7 @@ def check_model_folder(model: str) -> None:
     _check_weights(folder)
 
 
-def _check_weights(folder: Path) -> None:
+def _check_weights(folder: Place) -> None:
     weights = sorted(folder.glob("*.safetensors"))
     if not weights:
         others = sorted(
@@ -152,7 +179,12 @@ def _check_weights(folder: Path) -> None:
                 f"Weights file '{path}' comes from a compiled or wrapped model: it has {wrapped}, which no model has. "
                 "Save the bare model, or take the first part off each name."
             )
-    if damaged := damaged_files(folder):
+    if isinstance(folder, Path):  # those of a bucket are checked by the machine that fetches them
+        _refuse_damaged(folder, damaged_files(folder))
+
+
+def _refuse_damaged(folder: Place, damaged: list[str]) -> None:
+    if damaged:
         raise ModelError(
             f"Model folder '{folder}': {damaged[0]} is not what its {CHECKSUMS} says. Copy the model again, or train "
             f"it again (rayflow verify RUN --repair). If you changed it on purpose, delete {CHECKSUMS}."
@@ -176,7 +208,7 @@ def refuse_random_weights(model: str, missing: Collection[str]) -> None:
         )
 
 
-def damaged_files(folder: Path, remembered: bool = True) -> list[str]:
+def damaged_files(folder: Place, remembered: bool = True) -> list[str]:
     """Names of the files of a model folder that its list of checksums does not fit; none without such a list.
 
     Args:
@@ -197,7 +229,7 @@ def damaged_files(folder: Path, remembered: bool = True) -> list[str]:
         ]
 
 
-def _weights_of(path: Path) -> dict[str, Any] | None:
+def _weights_of(path: Place) -> dict[str, Any] | None:
     """What a safetensors file says of its weights, by their names; None where its size is not what that promises."""
     size = path.stat().st_size
     with path.open("rb") as file:
@@ -230,8 +262,15 @@ Tensors = dict[str, StoredTensor]
 """A model's, by name."""
 
 
-def local_tensors(folder: Path) -> Tensors:
+def folder_tensors(folder: Place) -> Tensors:
     """From the headers of a folder's safetensors files; nothing where there are none, or not all of them."""
+    if isinstance(folder, Bucket):
+        files = (path for path in folder.glob("*.safetensors") if _is_read(path.name))
+        return {
+            name: StoredTensor(tuple(told["shape"]), told["data_offsets"][1] - told["data_offsets"][0])
+            for header in ahead(_weights_of, files, width_of(folder))
+            for name, told in (header or {}).items()
+        }
     try:
         from huggingface_hub import errors, get_local_safetensors_metadata
     except ImportError:  # whoever loads the model will say so
@@ -276,7 +315,7 @@ def load_tokenizer(model: str) -> Any:
     """
     from transformers import AutoTokenizer
 
-    path = loadable(model)
+    path = described(model)
     try:
         return AutoTokenizer.from_pretrained(
             path, trust_remote_code=False, local_files_only=not is_hub_id(path)
@@ -290,7 +329,7 @@ def chat_template(model: str) -> str | None:
 
     None where its folder is not here, such as of a model on the hub.
     """
-    folder = Path(model)
+    folder = small_files(model)
     if not (folder / "tokenizer_config.json").exists():
         return None
     texts = []
@@ -313,7 +352,7 @@ def read_config(model: str) -> Any:
     """
     from transformers import AutoConfig
 
-    path = loadable(base_of(model) or model)
+    path = described(base_of(model) or model)
     try:
         return AutoConfig.from_pretrained(path, trust_remote_code=False, local_files_only=not is_hub_id(path))
     except (OSError, ValueError) as error:
@@ -323,7 +362,7 @@ def read_config(model: str) -> Any:
 def file_of(model: str, name: str) -> Path | None:
     """A small file of a model; of a hub id from the local cache or the hub. None: it has none, or it cannot be had."""
     if not is_hub_id(model):
-        path = Path(resolve_model(model)) / name
+        path = small_files(model) / name
         return path if path.is_file() else None
     from huggingface_hub import errors, hf_hub_download
 
@@ -338,7 +377,7 @@ def file_of(model: str, name: str) -> Path | None:
 def config_path(model: str) -> Path | None:
     """Where the config.json of a model lies, of an adapter that of its model; None where it cannot be had from here."""
     path = resolve_model(base_of(model) or model)
-    found = fetch_config(path) if is_hub_id(path) else Path(path) / "config.json"
+    found = fetch_config(path) if is_hub_id(path) else small_files(path) / "config.json"
     return found if found is not None and found.is_file() else None
 
 
@@ -362,7 +401,8 @@ def model_digest(model: str) -> str:
 
     Returns:
         For a folder, 64 hexadecimal digits: SHA-256 over the names and SHA-256s of its configuration,
-        weights, tokenizer and chat template. For a hub id, "org/name@commit" where that can be
+        weights, tokenizer and chat template (in a bucket see `_digests_in`). For a hub id,
+        "org/name@commit" where that can be
         found out, else the id.
 
     Raises:
@@ -370,18 +410,34 @@ def model_digest(model: str) -> str:
     """
     if is_hub_id(model):
         return hub_identity(model)
-    folder = Path(resolve_model(model))
+    folder = as_place(resolve_model(model))
     if not folder.is_dir():
         raise ModelError(f"Model folder '{folder}' does not exist.")
-    paths = {p for pattern in _CONTENT for p in folder.glob(pattern) if p.is_file()}
     total = hashlib.sha256()
-    with FileDigests() as digests:
-        for name, path in sorted((p.relative_to(folder).as_posix(), p) for p in paths):
-            total.update(f"{name}\0{digests.of(path)}\n".encode())
+    for name, digest in sorted(_digests_in(folder).items()):
+        total.update(f"{name}\0{digest}\n".encode())
     if (base := base_of(model)) is not None:
         settings = {k: v for k, v in read_json(folder / ADAPTER).items() if k != "base_model_name_or_path"}
         total.update(f"{model_digest(base)} {json.dumps(settings, sort_keys=True)}".encode())
     return total.hexdigest()
+
+
+def _digests_in(folder: Place) -> dict[str, str]:
+    """SHA-256 of the files that make a model, by name.
+
+    In a bucket nothing is fetched for it: the model's list of checksums tells them, or else each file's version stands
+    in their place.
+    """
+    if isinstance(folder, Bucket):
+        listed = read_json(folder / CHECKSUMS) if (folder / CHECKSUMS).is_file() else {}
+        return {
+            entry.name: listed.get(entry.name, entry.e_tag)
+            for entry in folder.entries()
+            if _is_read(entry.name) and any(fnmatchcase(entry.name, each) for each in _CONTENT)
+        }
+    paths = {path for pattern in _CONTENT for path in folder.glob(pattern) if path.is_file()}
+    with FileDigests() as digests:
+        return {path.relative_to(folder).as_posix(): digests.of(path) for path in paths}
 
 
 def hub_identity(model: str) -> str:
@@ -469,7 +525,7 @@ def local_copy(model: str) -> str:
 
 
 def fetched(model: str) -> str:
-    """The folder of a model; of a hub id, all files are fetched side by side.
+    """The folder of a model; of a hub id or in a bucket, all files are fetched side by side.
 
     Workers that begin together on one machine fetch each file once: transformers would have all of them wait for one
     file after the other.
@@ -478,6 +534,12 @@ def fetched(model: str) -> str:
         ModelError: it is not here and cannot be downloaded.
     """
     path = resolve_model(model)
+    if is_url(path):
+        here = local(folder := as_place(path), _is_read)
+        if damaged := list(filter(_is_read, damaged_files(here))):
+            forget_local(folder)  # it may be the copy alone
+            _refuse_damaged(folder, damaged)
+        return str(here)
     return _snapshot(path, [*_OTHER_WEIGHTS, *_SECOND_COPIES]) if is_hub_id(path) else path
 
 

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import TypeVar
+
+from rayflow.core.place import Place
 
 _PACKAGE = Path(__file__).parents[1]
 
 
-def provided(path: Path) -> Path:
+Given = TypeVar("Given", bound=Place)
+
+
+def provided(path: Given) -> Given | Path:
     """A path as it is, or, where nothing is there, the file or folder of that name that came with rayflow.
 
     So `jobs/configs/methods/rs-dpo.yaml` means the same in a checkout and beside an installed package, and a stored
     configuration names its prompts without saying where Python's packages lay that day.
     """
-    if path.is_absolute() or path.parts[:1] != ("jobs",) or path.exists():
+    if not isinstance(path, Path) or path.is_absolute() or path.parts[:1] != ("jobs",) or path.exists():
         return path
     # A wheel holds them in the package, a checkout beside it.
     return next((root / path for root in (_PACKAGE, _PACKAGE.parent) if (root / path).exists()), path)

@@ -63,6 +63,15 @@ def names_a_secret(key: str) -> bool:
     return _KEY.search(key) is not None and _OF_A_TOKENIZER.search(key) is None
 
 
+def secrets_of_environment() -> dict[str, str]:
+    """The variables of this process that are called like a secret, and long enough to be one."""
+    return {
+        name: value
+        for name, value in os.environ.items()
+        if len(value) >= 12 and (names_a_secret(name) or name.endswith(("_KEY", "_CONNECTION_STRING")))
+    }
+
+
 def is_secret_parameter(key: str) -> bool:
     """The same of a parameter of a URL, where a plain "key" is one too."""
     return names_a_secret(key) or key.lower() == "key"

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import codecs
 import re
-from pathlib import Path
+
+from rayflow.core.place import Place
 
 SAMPLE = 1 << 20
 """Bytes of a file that tell its encoding."""
@@ -23,7 +24,7 @@ _CODE_PAGES = ("cp1252", "cp1250", "cp1251", "cp1253", "cp1254", "cp932", "gb180
 _WESTERN = re.compile(r"[\x00-\x7fÀ-ÖØ-öø-ÿŒœŠšŽžŸ‘’“”„‚–—…•€™ ¡¿«»§°·£©®±²³¼½¾]*")
 
 
-def read_text(path: Path) -> str:
+def read_text(path: Place) -> str:
     """A small text file that a person has written: UTF-8, UTF-16 as Windows saves it, or its western code page.
 
     Raises:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 from rayflow.core.files import read_json
 from rayflow.core.model_folder import ADAPTER, base_of, resolve_model
+from rayflow.core.place import as_place
 from rayflow.errors import ModelError
 
 _RANKS = (1, 8, 16, 32, 64, 128, 256, 320, 512)
@@ -28,7 +28,7 @@ def adapter_arguments(model: str) -> dict[str, Any]:
     """
     if base_of(model) is None:
         return {}
-    settings = read_json(Path(resolve_model(model)) / ADAPTER)
+    settings = read_json(as_place(resolve_model(model)) / ADAPTER)
     if reason := why_not_served(settings["r"], bool(settings.get("use_dora"))):
         raise ModelError(
             f"Model '{model}' is an adapter of {reason}, which vLLM cannot sample with. Merge it into its model "

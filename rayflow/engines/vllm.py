@@ -17,7 +17,7 @@ from pydantic import Field
 
 from rayflow.core.compatibility import Earlier
 from rayflow.core.hardware import computed_in
-from rayflow.core.model_folder import base_of, check_model_folder, loadable, resolve_model
+from rayflow.core.model_folder import base_of, check_model_folder, loadable
 from rayflow.core.options import KindOptions
 from rayflow.core.vllm_adapter import adapter_arguments
 from rayflow.core.vllm_settings import (
@@ -107,7 +107,7 @@ class VllmEngine:
         require_device(current_platform, self.options.tensor_parallel_size)
         path = loadable(base_of(model) or model)
         if path != loadable(model):
-            self._adapter = LoRARequest("policy", 1, resolve_model(model))
+            self._adapter = LoRARequest("policy", 1, loadable(model))
         self._is_cpu = current_platform.is_cpu()
         arguments = adapter_arguments(model) | self._arguments(path, self._is_cpu)
         if "language_model_only" in AsyncEngineArgs.__dataclass_fields__:

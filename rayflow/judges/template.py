@@ -13,6 +13,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
+from rayflow.core.place import as_place
 from rayflow.core.text_encoding import read_text
 from rayflow.core.thoughts import KNOWN
 from rayflow.errors import ConfigError
@@ -114,7 +115,7 @@ def load_template(name: str) -> Template:
     Raises:
         ConfigError: no such template, or one without a place for each part.
     """
-    path = _FOLDER / f"{name}.txt" if name in names() else Path(name).expanduser()
+    path = _FOLDER / f"{name}.txt" if name in names() else as_place(name).expanduser()
     try:
         text = read_text(path).strip()
     except (OSError, UnicodeDecodeError) as error:

@@ -23,6 +23,7 @@ from rich.table import Table
 from rayflow.config import ComputeOptions, NodeOptions, PoolOptions, PromptSource, RunConfig
 from rayflow.config.load import override, read_settings
 from rayflow.config.reward import RewardConfig
+from rayflow.core.bucket import Bucket
 from rayflow.core.device_placement import bytes_over
 from rayflow.core.gpus import GIB, Gpu, gpu_called
 from rayflow.core.hardware import memory_bytes, smallest_gpu
@@ -518,6 +519,8 @@ def _print_training(plan: Plan, found: list[Need], console: Console) -> None:
 
 def _warn_of_disk(plan: Plan, wanted: float, console: Console) -> None:
     place = plan.config.root
+    if isinstance(place, Bucket):
+        return
     while not place.exists():
         place = place.parent
     free = shutil.disk_usage(place).free

@@ -8,6 +8,8 @@ from collections.abc import Collection
 from rich.console import Console
 from rich.table import Table
 
+from rayflow.core.bucket import Bucket
+from rayflow.core.place import Place
 from rayflow.core.words import verbatim
 from rayflow.pipeline.placement import place
 from rayflow.pipeline.plan import Plan
@@ -31,9 +33,7 @@ def print_plan(
     """
     placed = place(plan)
     # The path as it would be typed; not as the table's title, where a long one is broken at the table's width.
-    console.print(
-        f"[bold]{plan.config.name}[/]: {verbatim(os.path.normpath(plan.config.root))}", soft_wrap=True
-    )
+    console.print(f"[bold]{plan.config.name}[/]: {verbatim(_shown(plan.config.root))}", soft_wrap=True)
     table = Table(box=None, pad_edge=False)
     for heading in ("stage", "", "reads", "workers", "each", *(("on",) if placed else ()), "state"):
         table.add_column(heading, no_wrap=heading in ("stage", "", "each", "state"))
@@ -97,3 +97,7 @@ def _state(plan: Plan, stage: Stage, redo: bool) -> str:
         return "to do again" if artifact.identity else "to do"
     artifact.check(plan.identities[stage.name])
     return "stored" if artifact.committed else "begun" if artifact.identity else "to do"
+
+
+def _shown(root: Place) -> str:
+    return str(root) if isinstance(root, Bucket) else os.path.normpath(root)

@@ -8,7 +8,6 @@ a time.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from rayflow.config import PoolOptions, RunConfig
@@ -16,6 +15,7 @@ from rayflow.config.evaluate import EvaluateConfig, SideBySideOptions, SideOptio
 from rayflow.config.load import load_options
 from rayflow.core.model_folder import resolve_model
 from rayflow.core.options import KindOptions, build
+from rayflow.core.place import Place, as_place
 from rayflow.engines.base import SamplingOptions
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.plan import Plan
@@ -102,11 +102,11 @@ def _judge_pool(config: EvaluateConfig, side_by_side: SideBySideOptions) -> Pool
 def model_of(side: SideOptions, config: EvaluateConfig) -> str:
     """The model that answers for a side; the SFT policy, whose tokenizer counts, where the answers are given."""
     if side.run is not None:
-        return str(trained_by(Path(side.run).expanduser()))
+        return str(trained_by(as_place(side.run).expanduser()))
     return resolve_model(side.model or config.model)
 
 
-def trained_by(folder: Path) -> Path:
+def trained_by(folder: Place) -> Place:
     """The model that a run has trained.
 
     Raises:
@@ -235,7 +235,7 @@ def _sample(config: EvaluateConfig, side: str, model: str, sampling: SamplingOpt
     )
 
 
-def evaluation_config(given: Path, overrides: list[str]) -> EvaluateConfig:
+def evaluation_config(given: Place, overrides: list[str]) -> EvaluateConfig:
     """The configuration of an evaluation.
 
     Args:
@@ -258,7 +258,7 @@ def evaluation_config(given: Path, overrides: list[str]) -> EvaluateConfig:
     return load_options(settings, overrides, EvaluateConfig, f"The evaluation of {given}")
 
 
-def evaluation_of_run(folder: Path) -> dict[str, Any]:
+def evaluation_of_run(folder: Place) -> dict[str, Any]:
     """What a run says of its own evaluation; a run in rounds is evaluated after the last one."""
     last = last_round(folder)
     run = stored_config(last, RunConfig)

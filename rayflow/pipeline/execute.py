@@ -77,7 +77,7 @@ class Pipeline:
         stored = stored_stages(self._plan.config.root)
         for name, artifact in self._plan.artifacts.items():
             others = stored.get(name)
-            if others and not artifact.folder.exists():
+            if others and not artifact.exists:
                 left = ", ".join(path.name for path in sorted(others))
                 told = f"{artifact.folder.name} is new, {left} stays as it was."
                 self._console.print(f"[yellow]The stages are others than before:[/] {told}", highlight=False)
@@ -154,9 +154,9 @@ class Pipeline:
         for stream in begun:
             for count, spent in zip(stream.counts, stream.earlier, strict=True):
                 # Stages of a stream overlap: each is charged what it added, so that the times add up to the run's.
-                markers = map(count.artifact.shards.marker, stream.pending)
-                finish = max((marker.finished for marker in markers), default=before)
-                self._say("[green]✓[/]", count.artifact.commit(start, spent + max(0.0, finish - before)))
+                finish = count.tally.finished
+                seconds = spent + max(0.0, finish - before)
+                self._say("[green]✓[/]", count.artifact.commit(start, seconds, tally=count.tally))
                 before = max(before, finish)
 
     def _begin(self, stages: Sequence[ShardStage]) -> _Stream:
@@ -190,7 +190,7 @@ class Pipeline:
             extra = stage.run(context)
             count = StageCount.of_all(artifact)
             count.check(plan.config.max_failed_fraction)
-        self._say("[green]✓[/]", artifact.commit(start, spent(), extra))
+        self._say("[green]✓[/]", artifact.commit(start, spent(), extra, count.tally))
 
     def _say(self, mark: str, manifest: Manifest, note: str = "") -> None:
         rows = f"{manifest.num_rows:,} rows" if manifest.num_rows else ""
@@ -261,8 +261,8 @@ def _earlier(artifacts: Sequence[Artifact]) -> list[float]:
     spans: list[tuple[float, float]] = []
     totals = [0.0]
     for artifact in artifacts:
-        done = (artifact.shards.marker(index) for index in artifact.shards.committed())
-        spans += [(each.finished - each.seconds, each.finished) for each in done]
+        done = artifact.shards.markers(artifact.shards.committed())
+        spans += [(each.finished - each.seconds, each.finished) for _, each in done]
         totals.append(covered(spans))
     return [after - before for before, after in pairwise(totals)]
 

@@ -15,7 +15,6 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import cached_property
-from pathlib import Path
 from typing import Any
 
 from rayflow.config import RunConfig
@@ -23,6 +22,7 @@ from rayflow.config.evaluate import EvaluateConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.core.model_folder import model_digest
 from rayflow.core.options import KindOptions
+from rayflow.core.place import Place
 from rayflow.errors import ConfigError, RayflowError
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage
@@ -71,7 +71,7 @@ class Plan:
         }
         return {name: self._as_seen_by(None, name, alone) for name in alone}
 
-    def _folder(self, place: int, name: str, stored: list[Path]) -> Path:
+    def _folder(self, place: int, name: str, stored: list[Place]) -> Place:
         """The folder of a stage's name, whatever its number: that only says in which place the stage was begun.
 
         There may be several, of configurations with other stages before this one: then it is the one that this plan
@@ -167,9 +167,9 @@ class Plan:
         return [name for name in self.stages if name in chosen]
 
 
-def stored_stages(root: Path) -> dict[str, list[Path]]:
+def stored_stages(root: Place) -> dict[str, list[Place]]:
     """The folders of a run's stages that were begun, by name; of several the one that was begun last comes last."""
-    found: dict[str, list[Path]] = defaultdict(list)
+    found: dict[str, list[Place]] = defaultdict(list)
     for path in sorted(root.glob("[0-9][0-9]-*/stage.json"), key=lambda path: path.stat().st_mtime_ns):
         found[path.parent.name[3:]].append(path.parent)
     return found

@@ -7,20 +7,20 @@ without a model.
 from __future__ import annotations
 
 import re
-import shutil
 import time
 from collections import defaultdict
 from collections.abc import Iterable
-from pathlib import Path
 
 from rayflow import __version__
 from rayflow.config import RunConfig, as_override
+from rayflow.core.bucket import Bucket
 from rayflow.core.files import write_json
+from rayflow.core.place import Place, copy, delete
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.execute import make_way
 from rayflow.pipeline.plan import SHARED, Plan
 from rayflow.pipeline.run_plan import build_run_plan
-from rayflow.pipeline.storage.artifact import Artifact, fingerprint
+from rayflow.pipeline.storage.artifact import COPYING, WHOLE_BY, Artifact, fingerprint
 from rayflow.pipeline.storage.folders import open_run, stored_config
 
 _PLACE = ("name=", "runs_dir=")
@@ -33,19 +33,22 @@ def share(source: Artifact, target: Artifact) -> None:
     A copy becomes visible whole or not at all. A stage that the second run has begun already is left alone. Where it
     is the first that the second run has, that run begins now, under its own name.
     """
-    if target.folder.exists():
+    if target.exists:
         return
     root, marker = target.folder.parent, target.folder.parent / "run.json"
     root.mkdir(parents=True, exist_ok=True)
     if not marker.exists():
         write_json(marker, {"name": root.name, "created": time.time(), "version": __version__})
-    pending = root / f".{target.folder.name}.part"
-    shutil.rmtree(pending, ignore_errors=True)  # of a run that was killed here
-    try:
-        shutil.copytree(source.folder, pending, copy_function=lambda a, b: Path(b).hardlink_to(a))
-    except (OSError, shutil.Error):
-        shutil.rmtree(pending, ignore_errors=True)
-        shutil.copytree(source.folder, pending)
+    if isinstance(target.folder, Bucket):
+        delete(target.folder, first=WHOLE_BY[::-1])
+        (target.folder / COPYING).write_text(str(source.folder))
+        copy(source.folder, target.folder, last=WHOLE_BY)
+        (target.folder / COPYING).unlink()
+        return
+    pending = target.folder.with_name(f".{target.folder.name}.part")
+    delete(pending)  # of a run that was killed here
+    (pending / "shards").mkdir(parents=True)
+    copy(source.folder, pending)
     pending.rename(target.folder)
 
 
@@ -61,7 +64,7 @@ def same_making(one: Artifact, other: Artifact) -> bool:
 def remade(source: Plan, target: Plan, names: Iterable[str]) -> list[str]:
     """The stored stages, of these, that the target has from a former making of the source's."""
     ours, theirs = target.artifacts, source.artifacts
-    taken = [name for name in names if name in ours and name in theirs and ours[name].folder.exists()]
+    taken = [name for name in names if name in ours and name in theirs and ours[name].exists]
     return [name for name in taken if not same_making(ours[name], theirs[name])]
 
 
@@ -73,10 +76,10 @@ class Shelf:
     """
 
     def __init__(self) -> None:
-        self._found: dict[tuple[str, str], dict[Path, Artifact]] = defaultdict(dict)
-        self._runs: dict[Path, dict[str, Artifact]] = {}
+        self._found: dict[tuple[str, str], dict[Place, Artifact]] = defaultdict(dict)
+        self._runs: dict[Place, dict[str, Artifact]] = {}
 
-    def add(self, run: Path) -> None:
+    def add(self, run: Place) -> None:
         """Put a run's finished stages on it."""
         finished = [Artifact(path.parent) for path in sorted(run.glob("*/manifest.json"))]
         self._runs[run] = {artifact.name: artifact for artifact in finished}
@@ -88,7 +91,7 @@ class Shelf:
         shared = []
         own = plan.dependents([name for name, stage in plan.stages.items() if not stage.writes])
         for name, artifact in plan.artifacts.items():
-            if name in own or artifact.folder.exists():
+            if name in own or artifact.exists:
                 continue
             if found := self._fitting(plan, name):
                 share(found, artifact)

@@ -222,7 +222,7 @@ def _has_former_policy(plan: Plan, name: str) -> bool:
 
 def _round_of(model: str, plan: Plan) -> str | None:
     """The round beside a round's folder that has trained a model; None for a model from elsewhere."""
-    beside = Path(model).is_relative_to(plan.config.root.parent)
+    beside = Path(model).is_relative_to(str(plan.config.root.parent))
     return _round_in(model) if beside else None
 
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from rayflow.config.job_kinds import RUN, JobKind
+from rayflow.core.place import Place
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.storage.folders import job_of, stored_config
 
 
-def open_any(folder: Path) -> Plan:
+def open_any(folder: Place) -> Plan:
     """The plan of a stored run, reward model's training or evaluation.
 
     Raises:
@@ -22,7 +21,7 @@ def open_any(folder: Path) -> Plan:
     return kind.plan(stored_config(folder, kind.schema))
 
 
-def open_plan(folder: Path) -> Plan:
+def open_plan(folder: Place) -> Plan:
     """The plan of a stored run.
 
     Raises:
@@ -34,7 +33,7 @@ def open_plan(folder: Path) -> Plan:
     return open_any(folder)
 
 
-def _not_read(folder: Path, kind: JobKind) -> ArtifactError:
+def _not_read(folder: Place, kind: JobKind) -> ArtifactError:
     return ArtifactError(
         f"{folder} holds {kind.name}, which this command does not read. Those that do: {kind.read_by}."
     )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import Literal
 
 import numpy as np
@@ -11,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from rayflow.config import RunConfig
+from rayflow.core.place import Place
 from rayflow.errors import ConfigError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.storage.artifact import Artifact
@@ -57,7 +57,7 @@ def read_tables(
     return _candidates(plan, _checked(columns, ["prompt_id", "prompt", *names]))
 
 
-def responses_are_given(plan: Plan, what: str, folder: Path) -> ConfigError:
+def responses_are_given(plan: Plan, what: str, folder: Place) -> ConfigError:
     """What to say where a run is asked for pairs or candidates and its data brought the responses."""
     assert isinstance(plan.config, RunConfig)
     return ConfigError(

@@ -13,8 +13,11 @@ from typing import Any
 
 from rich.console import Console
 
+from rayflow.core.bucket import Bucket
+from rayflow.core.bucket_cache import cache_folder
 from rayflow.core.files import read_json, write_json
 from rayflow.core.options import build
+from rayflow.core.place import Place, copy, local
 from rayflow.core.secrets import hide
 from rayflow.core.words import verbatim
 from rayflow.pipeline.plan import Plan
@@ -71,7 +74,9 @@ class Tracking:
         if stored.get("kind") == self._config.track.kind and stored.get("summary") == told:
             return
         self._start(tracker)
-        tracker.finish(numbers, [root / name for name in _FILES if (root / name).exists()])
+        tracker.finish(numbers, [local(root / name) for name in _FILES if (root / name).exists()])
+        if isinstance(root, Bucket):
+            copy(_own_folder(root), root)
         self._remember(summary=told)
 
     def _start(self, tracker: Tracker) -> None:
@@ -80,7 +85,7 @@ class Tracking:
         kind, stored = self._config.track.kind, self._stored()
         known = stored if stored.get("kind") == kind else {}
         settings = {key: str(value) for key, value in _flat(self._config.model_dump(mode="json")).items()}
-        run = TrackedRun(run_name(self._config.root), self._config.root, settings)
+        run = TrackedRun(run_name(self._config.root), _own_folder(self._config.root), settings)
         name = tracker.start(run, known.get("id"))
         self._state = {"kind": kind, "id": name, "last_step": known.get("last_step", 0)}
 
@@ -107,6 +112,15 @@ class Tracking:
                 f"numbers are in {Path(self._folder.name, 'metrics.jsonl')} and summary.json.",
                 soft_wrap=True,
             )
+
+
+def _own_folder(root: Place) -> Path:
+    """Where a tracker writes files: those of a run in a bucket stay on this machine until it has finished."""
+    if isinstance(root, Path):
+        return root
+    folder = cache_folder() / "tracking" / str(root).replace("://", "/")
+    folder.mkdir(parents=True, exist_ok=True)
+    return folder
 
 
 def _flat(value: Any, path: str = "") -> dict[str, Any]:

@@ -18,7 +18,7 @@ from rayflow.core.ids import pair_id
 from rayflow.core.rows import THINKING, Accepted, PreferenceGroup, PreferencePairs, Sampled
 from rayflow.errors import ConfigError
 from rayflow.pipeline.stages.base import read_rows
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 from rayflow.sources.fields import ENDINGS, SCORES
 
 STAGES = ("prompts", "sample", "score", "select", "pair")
@@ -69,7 +69,7 @@ def trl_rows(artifacts: dict[str, Artifact], chat: ChatOptions = AS_GIVEN) -> It
     """All pairs of a run, one shard at a time; `chat` is the run's."""
     sources = [artifacts[name] for name in STAGES if name in artifacts]
     view = ScoredGroup if "score" in artifacts else UnscoredGroup
-    for index in range(sources[-1].num_shards):
+    for index in each_shard(sources):
         groups = read_rows(sources, index, view)
         shown = [as_shown(vars(group), chat) for group in groups]
         yield [trl_pair(group, int(a), int(b)) for group in shown for a, b in group["pairs"]]
@@ -106,3 +106,30 @@ def pair_table(rows: list[dict[str, Any]], schema: pa.Schema) -> pa.Table:
         raise ConfigError(
             "Chat and plain prompts do not fit one table. `rayflow export` writes both to a .jsonl file."
         ) from error
+
+
+def as_group(row: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """A row of the layout `groups`, or none: the accepted responses, and the pairs as indices among them.
+
+    Responses without a text, and pairs of which both say the same, teach nothing and are left out.
+    """
+    texts = row["responses"]
+    named = {*row["accepted"], *(index for pair in row["pairs"] for index in pair)}
+    kept = sorted(index for index in named if texts[index].strip())
+    if not kept:
+        return
+    place = {index: i for i, index in enumerate(kept)}
+    pairs = [
+        pair
+        for pair in row["pairs"]
+        if len({texts[i].strip() for i in pair}) == 2 and place.keys() >= set(pair)
+    ]
+    yield {
+        "prompt": row["messages"] if row["prompt"] is None else row["prompt"],
+        "target": row["target"],
+        "responses": [texts[index] for index in kept],
+        "finish_reasons": [row["finish_reasons"][index] for index in kept],
+        "pairs": [[place[index] for index in pair] for pair in pairs],
+        "scores": [row["rewards"][index] for index in kept],
+        "prompt_id": row["prompt_id"],
+    }

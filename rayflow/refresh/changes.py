@@ -17,7 +17,6 @@ that is resumed after a kill does the same work even if the data files have grow
 from __future__ import annotations
 
 import json
-import shutil
 from collections import Counter
 from collections.abc import Collection, Iterator
 from contextlib import ExitStack
@@ -30,7 +29,8 @@ import pyarrow.compute as pc
 
 from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig
-from rayflow.core.files import read_json, write_json
+from rayflow.core.files import read_json, replacing, write_json
+from rayflow.core.place import Place, delete
 from rayflow.core.rows import Failure, Prompt
 from rayflow.core.schema import from_table, schema_of
 from rayflow.errors import DataError
@@ -64,7 +64,7 @@ class Base:
     table: PreferenceTable
     head: int | None
     latest: int | None
-    tried: Path | None
+    tried: Place | None
 
 
 class Changes:
@@ -77,7 +77,7 @@ class Changes:
         folder: the attempt's.
     """
 
-    def __init__(self, config: RefreshConfig, recipe: Recipe, base: Base, folder: Path) -> None:
+    def __init__(self, config: RefreshConfig, recipe: Recipe, base: Base, folder: Place) -> None:
         self._config = config
         self._base = base
         self._folder = folder
@@ -100,7 +100,9 @@ class Changes:
         """
         with ExitStack() as stack:
             files = {
-                Path(name).stem: stack.enter_context(open(self._folder / name, "w", encoding="utf-8"))
+                Path(name).stem: stack.enter_context(
+                    stack.enter_context(replacing(self._folder / name)).open("w", encoding="utf-8")
+                )
                 for name in FILES
             }
             dedup = stack.enter_context(Deduplicator(self._config.refresh.dedup))
@@ -207,7 +209,7 @@ def rows_of(table: PreferenceTable, version: int, ids: list[str]) -> Iterator[pa
         yield from (pa.Table.from_batches([batch]) for batch in table.batches(version, where=chosen))
 
 
-def read_ids(path: Path) -> list[str]:
+def read_ids(path: Place) -> list[str]:
     """The ids in one of the files."""
     return path.read_text(encoding="utf-8").split()
 
@@ -215,7 +217,7 @@ def read_ids(path: Path) -> list[str]:
 class Attempt:
     """A folder below `attempts/`, named by its date and a number."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Place) -> None:
         self.folder = folder
         self.name = folder.name
         self.todo = folder / TODO
@@ -286,7 +288,7 @@ class Attempt:
 
 
 def begin(
-    folder: Path, date: str, base: Base, settings: dict[str, dict[str, Any]], config: Any
+    folder: Place, date: str, base: Base, settings: dict[str, dict[str, Any]], config: Any
 ) -> tuple[Attempt, str]:
     """The attempt to go on with at a date, planned.
 
@@ -318,14 +320,14 @@ def begin(
             told = f"{attempt.name} was unfinished and is given up, because something has changed: {changes}."
     if attempt is None or attempt.done:
         attempt = Attempt(folder / f"{date}-{number + 1}")
-    shutil.rmtree(attempt.folder, ignore_errors=True)  # killed while it was planned
+    delete(attempt.folder)  # killed while it was planned
     attempt.folder.mkdir(parents=True)
     (attempt.folder / "config.yaml").write_text(config.to_yaml(), encoding="utf-8")
     Changes(config, recipe, base, attempt.folder).write(wanted, settings)
     return attempt, told
 
 
-def newest(folder: Path, date: str) -> tuple[Attempt | None, int]:
+def newest(folder: Place, date: str) -> tuple[Attempt | None, int]:
     """The last attempt at a date, and its number; (None, 0) before the first."""
     found = [path.name.removeprefix(f"{date}-") for path in folder.glob(f"{date}-*")]
     number = max((int(text) for text in found if text.isdigit()), default=0)

@@ -12,6 +12,7 @@ from rich.table import Table
 
 from rayflow.config.refresh import RefreshConfig, RefreshOptions, checked_date, for_date
 from rayflow.core import words
+from rayflow.core.place import Place
 from rayflow.core.words import verbatim
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.capacity import ask_cluster, needs, print_needs
@@ -95,7 +96,7 @@ def _dry_run(config: RefreshConfig, day: str, console: Console) -> None:
     say_unchecked(whole, console)
 
 
-def show_table(path: Path, version: int | None, console: Console) -> None:
+def show_table(path: Place, version: int | None, console: Console) -> None:
     """List the versions of a table, or show one of them."""
     folder = RefreshFolder.open(path)
     if version is None:
@@ -104,10 +105,10 @@ def show_table(path: Path, version: int | None, console: Console) -> None:
         _show(folder, folder.record(version), console)
 
 
-def export_version(path: Path, version: int | None, output: Path, format: str, console: Console) -> None:
+def export_version(path: Place, version: int | None, output: Place, format: str, console: Console) -> None:
     """Write a version, or the promoted one, to a new folder."""
     folder = RefreshFolder.open(path)
-    record = folder.record(_chosen(folder, version))
+    record = folder.record(chosen_version(folder, version))
     total = export(PreferenceTable(folder.table), record, output, format)
     what = "pair" if format == "trl" else "prompt"
     console.print(
@@ -115,7 +116,7 @@ def export_version(path: Path, version: int | None, output: Path, format: str, c
     )
 
 
-def promote(path: Path, version: int | None, console: Console) -> None:
+def promote(path: Place, version: int | None, console: Console) -> None:
     """Give a version that was held back to the readers, because a person has looked at it.
 
     Raises:
@@ -144,7 +145,8 @@ def promote(path: Path, version: int | None, console: Console) -> None:
     console.print(f"Promoted version {version} by hand.")
 
 
-def _chosen(folder: RefreshFolder, version: int | None) -> int:
+def chosen_version(folder: RefreshFolder, version: int | None) -> int:
+    """The version that is named, or the promoted one."""
     chosen = folder.latest if version is None else version
     if chosen is None:
         raise ConfigError(f"{folder.root} has no promoted version yet; name one with --version N.")

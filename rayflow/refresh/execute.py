@@ -6,12 +6,10 @@ is the data of old versions, and the working files of finished refreshes.
 
 from __future__ import annotations
 
-import shutil
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import chain
-from pathlib import Path
 from typing import Any
 
 from rich.console import Console
@@ -21,6 +19,8 @@ from rayflow.config import RunConfig
 from rayflow.config.load import as_settings
 from rayflow.config.refresh import RefreshConfig, RetentionOptions
 from rayflow.core import words
+from rayflow.core.bucket import Bucket
+from rayflow.core.place import Place, delete
 from rayflow.core.signals import stoppable
 from rayflow.pipeline.capacity import fitted
 from rayflow.pipeline.execute import Pipeline
@@ -36,6 +36,7 @@ from rayflow.refresh.lease import Lease
 from rayflow.refresh.recipe import check_rows, checked_plan, data_plan, settings_of
 from rayflow.refresh.report import RefreshOutcome, write_report
 from rayflow.refresh.table import PreferenceTable, new_rows
+from rayflow.report.data_set import CARD
 from rayflow.report.page import FailureCount, failures_of
 from rayflow.sources.base import UNANSWERED
 from rayflow.sources.read import DROPPED
@@ -61,7 +62,7 @@ class Outcome:
     already: bool = False
     unchanged: bool = False
     reasons: tuple[str, ...] = ()
-    report: Path | None = None
+    report: Place | None = None
 
 
 class Refresh:
@@ -253,7 +254,7 @@ def _leave_out_sampling(data: dict[str, Any]) -> None:
         data["sample"]["model"] = None
 
 
-def train(config: RefreshConfig, version: int, console: Console) -> Path:
+def train(config: RefreshConfig, version: int, console: Console) -> Place:
     """Train on a version, or go on with that, or find it done; returns the policy's folder.
 
     The copy of the version that the training reads is there only while it is not done.
@@ -275,7 +276,9 @@ def train(config: RefreshConfig, version: int, console: Console) -> Path:
 def _write(folder: RefreshFolder, version: int) -> None:
     """The copy that the training reads, if it is not there yet."""
     groups = folder.groups(version)
-    if not groups.exists():
+    if not (groups / CARD).exists():
+        if isinstance(groups, Bucket):
+            delete(groups)  # what a killed call had sent
         try:
             export(PreferenceTable(folder.table), folder.record(version), groups, "groups")
         except OSError:
@@ -329,7 +332,7 @@ def remove_groups(folder: RefreshFolder, version: int) -> None:
     """The copy of a version that its training reads, and what is left of one that was not finished."""
     groups = folder.groups(version)
     for path in (groups, *groups.parent.glob(f".{groups.name}.*")):
-        shutil.rmtree(path, ignore_errors=True)
+        delete(path, first=(CARD,))
 
 
 def _remove_runs(folder: RefreshFolder, keep: int, newest: str | None) -> None:
@@ -340,14 +343,14 @@ def _remove_runs(folder: RefreshFolder, keep: int, newest: str | None) -> None:
     """
     attempts = sorted(folder.attempts.iterdir(), key=_planned)
     for old in attempts[: max(0, len(attempts) - keep)]:
-        shutil.rmtree(old / "run", ignore_errors=True)
+        delete(old / "run")
         if (old / "done.json").exists():
             for name in FILES:
                 if (name, old.name) != (TODO, newest):
                     (old / name).unlink(missing_ok=True)
 
 
-def _planned(attempt: Path) -> float:
+def _planned(attempt: Place) -> float:
     """When an attempt was planned, Unix time; 0 if it never got so far."""
     plan = attempt / "plan.json"
     return plan.stat().st_mtime if plan.exists() else 0.0

@@ -10,22 +10,21 @@ from __future__ import annotations
 import secrets
 import shutil
 from collections.abc import Iterator
-from itertools import chain, islice
-from pathlib import Path
+from itertools import chain
 from typing import Any
 
 import pyarrow as pa
-import pyarrow.parquet as pq
-import yaml
 
+from rayflow.core.bucket import Bucket
 from rayflow.core.chat import ChatOptions
+from rayflow.core.place import Place, copy, scratch
 from rayflow.errors import ConfigError, DataError
-from rayflow.pipeline.trl import MESSAGES, as_shown, pair_table, trl_pair
+from rayflow.pipeline.trl import MESSAGES, as_group, as_shown, trl_pair
 from rayflow.refresh.folder import VersionRecord
 from rayflow.refresh.table import PreferenceTable
+from rayflow.report.data_set import CARD, write_data_set
 from rayflow.sources.fields import ENDINGS, SCORES
 
-ROWS_PER_FILE = 20_000
 FORMATS = ("trl", "groups")
 _READ = (
     "prompt_id",
@@ -44,7 +43,7 @@ _READ = (
 )
 
 
-def export(table: PreferenceTable, record: VersionRecord, folder: Path, format: str) -> int:
+def export(table: PreferenceTable, record: VersionRecord, folder: Place, format: str) -> int:
     """Write a version to a folder that does not exist yet; returns how many rows.
 
     Raises:
@@ -56,12 +55,17 @@ def export(table: PreferenceTable, record: VersionRecord, folder: Path, format: 
         raise ConfigError(f"Unknown export format '{format}'. Known: {', '.join(FORMATS)}.")
     if folder.exists() and any(folder.iterdir()):
         raise ConfigError(f"{folder} is not empty; name a new folder.")
+    if isinstance(folder, Bucket):
+        with scratch() as own:
+            total = export(table, record, own, format)
+            copy(own, folder, last=(CARD,))
+        return total
     sampling = record.settings.get("sampling", {}).get("sample", {})
     chat = ChatOptions.model_validate(sampling.get("chat", {}))
     rows = (
         as_shown(row, chat) for batch in table.batches(record.version, _READ) for row in batch.to_pylist()
     )
-    made = (each for row in rows for each in (_pairs(row) if format == "trl" else _group(row)))
+    made = (each for row in rows for each in (_pairs(row) if format == "trl" else as_group(row)))
     first = next(made, None)
     if first is None:
         what = "pairs" if format == "trl" else "responses"
@@ -69,10 +73,7 @@ def export(table: PreferenceTable, record: VersionRecord, folder: Path, format: 
     pending = folder.with_name(f".{folder.name}.{secrets.token_hex(4)}")
     schema = _schema(first, format)
     try:
-        total, size = _write(chain([first], made), schema, pending / "data")
-        stored = sum(path.stat().st_size for path in (pending / "data").iterdir())
-        card = _card(record, schema, total, (size, stored))
-        (pending / "README.md").write_text(card, encoding="utf-8")
+        total = write_data_set(chain([first], made), schema, pending, _words(record))
         pending.replace(folder)  # an empty folder may be there
     finally:
         shutil.rmtree(pending, ignore_errors=True)
@@ -83,33 +84,6 @@ def _pairs(row: dict[str, Any]) -> Iterator[dict[str, Any]]:
     origin = {name: row[name] for name in ("prompt_id", "policy", "date")}
     for (chosen, rejected), margin in zip(row["pairs"], row["margins"], strict=True):
         yield {**trl_pair(row, chosen, rejected), "margin": margin, **origin}
-
-
-def _group(row: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """The accepted responses, and the pairs as indices among them.
-
-    Responses without a text, and pairs of which both say the same, teach nothing and are left out.
-    """
-    texts = row["responses"]
-    named = {*row["accepted"], *(index for pair in row["pairs"] for index in pair)}
-    kept = sorted(index for index in named if texts[index].strip())
-    if not kept:
-        return
-    place = {index: i for i, index in enumerate(kept)}
-    pairs = [
-        pair
-        for pair in row["pairs"]
-        if len({texts[i].strip() for i in pair}) == 2 and place.keys() >= set(pair)
-    ]
-    yield {
-        "prompt": row["messages"] if row["prompt"] is None else row["prompt"],
-        "target": row["target"],
-        "responses": [texts[index] for index in kept],
-        "finish_reasons": [row["finish_reasons"][index] for index in kept],
-        "pairs": [[place[index] for index in pair] for pair in pairs],
-        "scores": [row["rewards"][index] for index in kept],
-        "prompt_id": row["prompt_id"],
-    }
 
 
 def _schema(first: dict[str, Any], format: str) -> pa.Schema:
@@ -131,51 +105,9 @@ def _schema(first: dict[str, Any], format: str) -> pa.Schema:
     return pa.schema([*texts, *endings, *scores, *origin])
 
 
-def _write(rows: Iterator[dict[str, Any]], schema: pa.Schema, folder: Path) -> tuple[int, int]:
-    """Files of a bounded number of rows, named when it is known how many they are; returns rows and bytes in memory.
-
-    Raises:
-        ConfigError: a prompt of another form than the first.
-    """
-    folder.mkdir(parents=True)
-    total, size, files = 0, 0, []
-    while part := list(islice(rows, ROWS_PER_FILE)):
-        table = pair_table(part, schema)
-        files.append(folder / f"part-{len(files)}.parquet")
-        pq.write_table(table, files[-1], compression="zstd")
-        total, size = total + len(part), size + table.nbytes
-    for number, path in enumerate(files):
-        path.rename(folder / f"train-{number:05d}-of-{len(files):05d}.parquet")
-    return total, size
-
-
-def _card(record: VersionRecord, schema: pa.Schema, total: int, sizes: tuple[int, int]) -> str:
-    """README.md as the hub reads it: a YAML header that names the files and their columns, and a few words."""
-    in_memory, stored = sizes
-    header = {
-        "configs": [{"config_name": "default", "data_files": [{"split": "train", "path": "data/train-*"}]}],
-        "dataset_info": {
-            "features": [{"name": field.name, **_feature(field.type)} for field in schema],
-            "splits": [{"name": "train", "num_bytes": in_memory, "num_examples": total}],
-            "download_size": stored,
-            "dataset_size": in_memory,
-        },
-        "task_categories": ["text-generation"],
-        "tags": ["dpo", "preference", "rayflow"],
-    }
-    words = (
+def _words(record: VersionRecord) -> str:
+    return (
         f"Preferences made by rayflow: version {record.version} of its table, refreshed on {record.date}. "
         f"Responses are samples of `{record.recipe['policy']}`; the reward's fingerprint is "
         f"`{record.recipe['reward']}`."
     )
-    return f"---\n{yaml.safe_dump(header, sort_keys=False)}---\n\n# Preferences\n\n{words}\n"
-
-
-def _feature(kind: pa.DataType) -> dict[str, Any]:
-    """A column's type in the words of the `datasets` library."""
-    if pa.types.is_list(kind):
-        inner = _feature(kind.value_type)
-        return {"list": inner.get("struct", inner.get("dtype", inner))}
-    if pa.types.is_struct(kind):
-        return {"struct": [{"name": field.name, **_feature(field.type)} for field in kind]}
-    return {"dtype": {"double": "float64"}.get(str(kind), str(kind))}

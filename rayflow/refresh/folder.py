@@ -19,17 +19,17 @@ promoting once, and a straggler can never move readers back.
 from __future__ import annotations
 
 import json
-import os
-import secrets
 import time
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field, replace
-from pathlib import Path
 from typing import Any
 
+from rayflow.core.bucket import Bucket
 from rayflow.core.files import read_json, write_json
 from rayflow.core.formats import Format
+from rayflow.core.place import Place, as_place, create, names_in
 from rayflow.errors import ArtifactError
+from rayflow.pipeline.storage.bucket_lock import PROBE, probe
 
 FORMAT = Format("a preference table", 1)
 """Of `refresh.json` and of the versions' records; a step takes the content of either."""
@@ -78,8 +78,8 @@ class VersionRecord:
 class RefreshFolder:
     """The paths and records of one refresh; cheap, holds nothing open."""
 
-    def __init__(self, root: Path) -> None:
-        self.root = Path(root)
+    def __init__(self, root: Place) -> None:
+        self.root = as_place(root)
         self.table = self.root / "table"
         self.versions = self.root / "versions"
         self.promotions = self.root / "promoted"
@@ -88,13 +88,13 @@ class RefreshFolder:
         self.attempts = self.root / "attempts"
 
     @classmethod
-    def open(cls, path: Path) -> RefreshFolder:
+    def open(cls, path: Place) -> RefreshFolder:
         """The folder of an existing refresh, or the one that a table lies in.
 
         Raises:
             ArtifactError: neither; or written by a later version.
         """
-        path = Path(path).absolute()
+        path = as_place(path).absolute()
         for root in (path, path.parent):
             if (root / _MARK).exists():
                 FORMAT.upgraded(read_json(root / _MARK), root / _MARK)
@@ -108,10 +108,10 @@ class RefreshFolder:
             ArtifactError: the folder holds something else, such as a run, or a later version's refresh.
         """
         # Looked at before the mark: another refresh may be making the folder at this moment, the mark first.
-        found = os.listdir(self.root) if self.root.exists() else []
+        found = names_in(self.root)
         if (self.root / _MARK).exists():
             self.open(self.root)
-        elif any(not name.startswith(f".{_MARK}") for name in found):
+        elif any(not name.startswith((f".{_MARK}", PROBE)) for name in found):
             raise ArtifactError(
                 f"{self.root} exists and is not a refresh's folder. Give the refresh another name "
                 "(--set name=...) or another place (--set runs_dir=...)."
@@ -124,6 +124,8 @@ class RefreshFolder:
             ArtifactError: as `check`.
         """
         self.check()
+        if isinstance(self.root, Bucket):
+            probe(self.root)
         if not (self.root / _MARK).exists():
             self.root.mkdir(parents=True, exist_ok=True)
             create_json(self.root / _MARK, {"name": name, "created": time.time(), "format": FORMAT.number})
@@ -131,21 +133,21 @@ class RefreshFolder:
             folder.mkdir(exist_ok=True)
 
     @property
-    def last_config(self) -> Path | None:
+    def last_config(self) -> Place | None:
         """The configuration of the last attempt; None before the first. Earlier rayflows stored only its run's."""
         found = (
             path for name in ("config.yaml", "run/config.yaml") for path in self.attempts.glob(f"*/{name}")
         )
-        return max(found, key=lambda path: path.stat().st_mtime_ns, default=None)
+        return max(found, key=lambda path: (path.stat().st_mtime_ns, str(path)), default=None)
 
-    def groups(self, version: int) -> Path:
+    def groups(self, version: int) -> Place:
         """Where a version is written for its training."""
         return self.root / "exports" / f"groups-{version}"
 
     @staticmethod
-    def is_one(path: Path) -> bool:
+    def is_one(path: Place) -> bool:
         """Whether a folder is a refresh's, or the table in one."""
-        path = Path(path).absolute()
+        path = as_place(path).absolute()
         return any((root / _MARK).exists() for root in (path, path.parent))
 
     @property
@@ -201,33 +203,19 @@ class RefreshFolder:
         create_json(self.days / f"{date}.json", {"version": version, "finished": time.time()})
 
 
-def create_json(path: Path, data: dict[str, Any]) -> bool:
+def create_json(path: Place, data: dict[str, Any]) -> bool:
     """Create a JSON file, whole and only if there is none; returns whether this call did."""
-    pending = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
-    try:
-        with open(pending, "w", encoding="utf-8") as sink:
-            json.dump(data, sink, ensure_ascii=False, indent=2)
-            sink.flush()
-            os.fsync(sink.fileno())
-        os.link(pending, path)  # fails if it exists: the first writer wins
-    except FileExistsError:
-        # 2: it was this call, and a network file system lost the answer
-        return pending.stat().st_nlink == 2
-    finally:
-        pending.unlink(missing_ok=True)
-    return True
+    return create(path, json.dumps(data, ensure_ascii=False, indent=2).encode())
 
 
-def numbers(folder: Path) -> Iterator[int]:
+def numbers(folder: Place) -> Iterator[int]:
     """The numbers of the records in a folder, in no order."""
-    if folder.is_dir():
-        with os.scandir(folder) as entries:
-            yield from (int(e.name[:-5]) for e in entries if e.name[:-5].isdigit())
+    return (int(name[:-5]) for name in names_in(folder) if name[:-5].isdigit())
 
 
-def _numbers(folder: Path) -> list[int]:
+def _numbers(folder: Place) -> list[int]:
     return sorted(numbers(folder))
 
 
-def _numbered(folder: Path, number: int) -> Path:
+def _numbered(folder: Place, number: int) -> Place:
     return folder / f"{number:08d}.json"

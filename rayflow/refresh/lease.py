@@ -16,13 +16,13 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from pathlib import Path
 from typing import Any
 
 from rayflow.core.files import read_json, write_json
 from rayflow.core.periodic import every
+from rayflow.core.place import Place
 from rayflow.core.processes import is_alive, is_gone, this_process
-from rayflow.errors import ArtifactError, BusyError, LeaseError
+from rayflow.errors import AWAY, BusyError, LeaseError
 from rayflow.refresh.folder import create_json, numbers
 
 KEPT = 3
@@ -37,7 +37,7 @@ class Lease:
         seconds: how long it holds without a sign of life.
     """
 
-    def __init__(self, folder: Path, seconds: float) -> None:
+    def __init__(self, folder: Place, seconds: float) -> None:
         self._folder = folder
         self._seconds = seconds
         self._generation = 0
@@ -112,7 +112,7 @@ class Lease:
                 self.renew()
             except LeaseError:
                 return False  # `check` says so to whoever does the work
-            except (OSError, ArtifactError):
+            except AWAY:
                 pass  # storage may come back before the lease runs out
             return True
 
@@ -120,7 +120,7 @@ class Lease:
             with every(self._seconds / 4, beat, "lease"):
                 yield self
         finally:
-            with suppress(OSError, ArtifactError):  # it runs out by itself, and what was done stands
+            with suppress(*AWAY):  # it runs out by itself, and what was done stands
                 self.release()
 
     def _outwait(self, say: Callable[[str], None]) -> None:
@@ -154,7 +154,7 @@ class Lease:
     def _content(self) -> dict[str, Any]:
         return {**self._data, "expires": self._expires, "released": False}
 
-    def _path(self, generation: int) -> Path:
+    def _path(self, generation: int) -> Place:
         return self._folder / f"{generation:08d}.json"
 
 

@@ -15,6 +15,7 @@ from typing import Any
 from rayflow.config import RunConfig
 from rayflow.config.refresh import RefreshConfig
 from rayflow.core.model_folder import model_digest
+from rayflow.core.place import Place
 from rayflow.core.rows import Prompt
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.capacity import fitted
@@ -115,7 +116,7 @@ def content_of(prompt: Prompt) -> str:
     return fingerprint({"prompt": prompt.prompt_id, "target": prompt.target})
 
 
-def data_plan(config: RefreshConfig, folder: Path, todo: Path) -> Plan:
+def data_plan(config: RefreshConfig, folder: Place, todo: Place) -> Plan:
     """The stages up to the pairs, as a run of their own over the prompts that must be computed.
 
     Args:
@@ -151,7 +152,7 @@ def checked_plan(config: RefreshConfig) -> Plan:
     return plan
 
 
-def run_config(config: RefreshConfig, folder: Path, settings: dict, todo: Path) -> RunConfig:
+def run_config(config: RefreshConfig, folder: Place, settings: dict, todo: Place) -> RunConfig:
     """The refresh's configuration as that of a run in `folder` that only samples, scores, selects and pairs."""
     data = config.model_dump(mode="json", exclude={"refresh"})
     data |= {"name": folder.name, "runs_dir": str(folder.parent), **settings}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import asdict, dataclass, fields
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rayflow.config.refresh import RefreshConfig
 from rayflow.core import words
+from rayflow.core.place import Place
 from rayflow.pipeline.plan import Plan
 from rayflow.refresh.changes import NEW, PROMPT
 from rayflow.refresh.folder import RefreshFolder, VersionRecord
@@ -58,7 +58,7 @@ class RefreshOutcome:
     failures: list[FailureCount]
 
 
-def write_report(config: RefreshConfig, folder: RefreshFolder, made: RefreshOutcome, attempt: Path) -> Path:
+def write_report(config: RefreshConfig, folder: RefreshFolder, made: RefreshOutcome, attempt: Place) -> Place:
     """Write the page into the attempt's folder, and into the refresh's as the last one; returns its path."""
     data = collect(config, folder, made)
     write_refresh_report(data, attempt)
@@ -200,7 +200,7 @@ class RefreshReport(JobReport):
         return next(each for each in self.history if each.version == self.version)
 
 
-def write_refresh_report(data: RefreshReport, folder: Path) -> Path:
+def write_refresh_report(data: RefreshReport, folder: Place) -> Place:
     """Write `report.html` and `summary.json`, each whole or not at all; returns the page's path."""
     return write_page(folder, page(data), content(data))
 

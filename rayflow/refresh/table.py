@@ -9,27 +9,30 @@ whose rows changes is not touched.
 
 from __future__ import annotations
 
+import contextlib
 import json
-import os
 import secrets
 import time
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import groupby
 from operator import itemgetter
-from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from rayflow.core.bucket import Bucket
+from rayflow.core.bucket_credentials import access_to
+from rayflow.core.files import replacing, sync
+from rayflow.core.place import Place
 from rayflow.core.rows import Accepted, Float32s, Int32s, Lengths, PreferencePairs, Prompt, Scores
 from rayflow.core.schema import schema_of
 from rayflow.errors import ArtifactError, BusyError, MissingPackageError
 from rayflow.pipeline.stages.base import read_table
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 from rayflow.refresh.recipe import STAGES, Recipe
 
 BATCH_ROWS = 256
@@ -52,7 +55,7 @@ _PARTITION = itemgetter(1)
 class PreferenceTable:
     """The table in a folder; every call looks at the log anew."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Place) -> None:
         self.folder = folder
 
     def create(self) -> None:
@@ -64,6 +67,7 @@ class PreferenceTable:
                 schema=SCHEMA,
                 partition_by=list(PARTITIONS),
                 mode="ignore",
+                storage_options=self._storage_options(),
                 configuration={
                     "delta.enableExpiredLogCleanup": "false",
                     "delta.logRetentionDuration": "interval 36500 days",
@@ -74,8 +78,11 @@ class PreferenceTable:
     def exists(self) -> bool:
         """Whether there is a table."""
         return (self.folder / "_delta_log").is_dir() and _deltalake().DeltaTable.is_deltatable(
-            str(self.folder)
+            str(self.folder), self._storage_options()
         )
+
+    def _storage_options(self) -> dict[str, str] | None:
+        return access_to(self.folder.scheme).storage_options() if isinstance(self.folder, Bucket) else None
 
     @property
     def head(self) -> int:
@@ -157,7 +164,10 @@ class PreferenceTable:
                 [*added, *removed], "append", SCHEMA, list(PARTITIONS), commit_properties=properties
             )
         except delta.exceptions.CommitFailedError as error:
-            raise BusyError(f"Another process wrote to {self.folder} meanwhile ({error}).") from error
+            if (
+                self.written(attempt) is None
+            ):  # else a bucket's answer was lost, and the next try met this entry
+                raise BusyError(f"Another process wrote to {self.folder} meanwhile ({error}).") from error
         version = self.written(attempt)
         assert version is not None
         return version
@@ -200,12 +210,14 @@ class PreferenceTable:
 
     def readable(self, version: int) -> bool:
         """Whether all data files of a version are there."""
-        return all(Path(uri).exists() for uri in self._open(version).file_uris())
+        return all((self.folder / path).is_file() for path, _ in _files(self._open(version)))
 
     def _open(self, version: int | None = None) -> Any:
         delta = _deltalake()
         try:
-            return delta.DeltaTable(str(self.folder), version=version)
+            return delta.DeltaTable(
+                str(self.folder), version=version, storage_options=self._storage_options()
+            )
         except delta.exceptions.TableNotFoundError as error:
             raise ArtifactError(f"{self.folder} is not a Delta table ({error}).") from error
         except delta.exceptions.DeltaError as error:
@@ -275,7 +287,7 @@ def new_rows(
         attempt: the try that made them.
     """
     sources = [artifacts[name] for name in STAGES]
-    for index in range(sources[-1].num_shards):
+    for index in each_shard(sources):
         table = read_table(sources, index, SampledGroup)
         columns = {
             field.name: table.column(field.name)
@@ -343,7 +355,7 @@ class _Open:
     """A file that is being written."""
 
     path: str
-    sink: BinaryIO
+    ends: contextlib.ExitStack
     writer: pq.ParquetWriter
     rows: int = 0
     waiting: list[pa.Table] = field(default_factory=list)
@@ -363,7 +375,7 @@ class PartWriter:
             hold are removed by `PreferenceTable.vacuum`.
     """
 
-    def __init__(self, folder: Path, name: str) -> None:
+    def __init__(self, folder: Place, name: str) -> None:
         self._folder = folder
         self._name = f"{name}-{secrets.token_hex(4)}"
         self._open: dict[Partition, _Open] = {}
@@ -389,11 +401,8 @@ class PartWriter:
             return
         file = self._open.pop(partition)
         _flush(file)
-        file.writer.close()
-        file.sink.flush()
-        os.fsync(file.sink.fileno())
-        size = file.sink.tell()
-        file.sink.close()
+        file.ends.close()
+        size = (self._folder / file.path).stat().st_size
         self.parts.append(Part(file.path, partition, size, file.rows))
 
     def _write(self, partition: Partition, table: pa.Table) -> None:
@@ -411,8 +420,13 @@ class PartWriter:
         path = f"{folder}/part-{self._name}-{self._count:05d}.parquet"
         self._count += 1
         (self._folder / folder).mkdir(parents=True, exist_ok=True)
-        sink = open(self._folder / path, "xb")  # noqa: SIM115  # closed by `finish`
-        return _Open(path, sink, pq.ParquetWriter(sink, STORED, compression="zstd", write_page_checksum=True))
+        ends, target = contextlib.ExitStack(), self._folder / path
+        if isinstance(target, Bucket):
+            target = ends.enter_context(replacing(target))
+        else:  # under its own name at once: a vacuum would not find what a killed writer left under a hidden one
+            ends.callback(sync, target)
+        writer = pq.ParquetWriter(target, STORED, compression="zstd", write_page_checksum=True)
+        return _Open(path, ends, ends.enter_context(writer))
 
 
 def _in_partition(table: pa.Table, partition: Partition) -> pa.Table:
@@ -432,7 +446,7 @@ def _flush(file: _Open) -> None:
 
 
 def keep_rows(
-    folder: Path, files: Iterable[tuple[str, Partition]], carried: Collection[str], writer: PartWriter
+    folder: Place, files: Iterable[tuple[str, Partition]], carried: Collection[str], writer: PartWriter
 ) -> list[tuple[str, Partition]]:
     """Leave files alone whose rows all stay, and copy what stays of the others.
 
@@ -449,7 +463,10 @@ def keep_rows(
     left: list[tuple[str, Partition]] = []
     for partition, group in groupby(sorted(files, key=_PARTITION), key=_PARTITION):
         for path, _ in group:
-            with pq.ParquetFile(folder / path, page_checksum_verification=True) as file:
+            with (
+                (folder / path).open("rb") as source,
+                pq.ParquetFile(source, page_checksum_verification=True) as file,
+            ):
                 ids = file.read(columns=["prompt_id"]).column("prompt_id")
                 stays = pc.is_in(ids, value_set=wanted)
                 if pc.all(stays, min_count=0).as_py():

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from rayflow.core.ids import prompt_id
 from rayflow.core.options import KindOptions
+from rayflow.core.place import Place
 from rayflow.core.rows import Example, Prompt
 
 
@@ -23,10 +23,10 @@ def line(prompt: Prompt) -> str:
     return json.dumps(row, ensure_ascii=False) + "\n"
 
 
-def read_back(path: Path) -> Iterator[Prompt]:
+def read_back(path: Place) -> Iterator[Prompt]:
     """The prompts of a file of such lines."""
     layout = Todo(Todo.Config())
-    with open(path, encoding="utf-8") as lines:
+    with path.open(encoding="utf-8") as lines:
         yield from (layout.example(json.loads(each)) for each in lines)
 
 

@@ -12,6 +12,7 @@ from pydantic import TypeAdapter
 
 from rayflow.config.evaluate import EvaluateConfig, SideOptions
 from rayflow.core import words
+from rayflow.core.place import Place
 from rayflow.core.rows import Answers
 from rayflow.core.stats import excludes_half
 from rayflow.evaluation.measures import Measures
@@ -110,7 +111,7 @@ class EvaluationReport(JobReport):
     samples: SamplesSection | None = None
 
 
-def write_evaluation(data: EvaluationReport, folder: Path) -> Path:
+def write_evaluation(data: EvaluationReport, folder: Place) -> Place:
     """Write `report.html` and `summary.json`, each whole or not at all; returns the page's path."""
     return write_page(folder, page(data), content(data))
 
@@ -214,7 +215,7 @@ def _kl_card(kl: Divergence) -> Card:
     )
 
 
-def report(plan: Plan) -> tuple[Path, str]:
+def report(plan: Plan) -> tuple[Place, str]:
     """Write `report.html` and `summary.json` into the evaluation's folder.
 
     Returns:

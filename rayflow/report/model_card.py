@@ -8,7 +8,6 @@ much.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 import yaml
@@ -18,6 +17,7 @@ from rayflow.config import PromptSource, RunConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.core import words
 from rayflow.core.model_folder import ADAPTER, base_of, is_hub_id
+from rayflow.core.place import Place
 from rayflow.pipeline.plan import Plan
 from rayflow.report.page import committed, data_name, model_name, replace_file
 
@@ -27,8 +27,8 @@ _TASKS = {"classifier": "text-classification"}
 
 
 def write_model_card(
-    plan: Plan, method: str, scores: str, notes: Sequence[str], folder: Path | None = None
-) -> Path | None:
+    plan: Plan, method: str, scores: str, notes: Sequence[str], folder: Place | None = None
+) -> Place | None:
     """Write the card of a job's trained model.
 
     Args:
@@ -49,7 +49,7 @@ def write_model_card(
     return folder / FILE
 
 
-def card(plan: Plan, folder: Path, method: str, scores: str, notes: Sequence[str]) -> str:
+def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[str]) -> str:
     """The text (see `write_model_card`)."""
     config = plan.config
     assert isinstance(config, RunConfig | RewardConfig)

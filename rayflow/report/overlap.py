@@ -12,7 +12,7 @@ from rayflow.core import words
 from rayflow.core.rows import Prompt, Responses, Row
 from rayflow.pipeline.stages.base import Stage, read_rows, read_table
 from rayflow.pipeline.stages.reward_model import name_of
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 
 _LEARNED = "the policy has learned from those, so"
 CONSEQUENCES = {
@@ -79,7 +79,7 @@ def overlaps(done: Mapping[str, Artifact], stages: Mapping[str, Stage]) -> tuple
 def _names(prompts: Artifact, writes: type[Row]) -> np.ndarray:
     """[n] uint64, the content hash of each prompt alone: the id of a `Prompt`, but not that of an `Example`."""
     names = array("Q")  # eight bytes for a prompt, also where there are very many
-    for index in range(prompts.num_shards):
+    for index in each_shard([prompts]):
         if issubclass(writes, Responses):
             names.extend(int(name_of(row), 16) for row in read_rows([prompts], index, Prompt))
         else:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import math
-import os
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -21,8 +20,9 @@ from typing import Any
 from rayflow import __version__
 from rayflow.config import JobConfig, PromptSource
 from rayflow.core import words
-from rayflow.core.files import read_json
+from rayflow.core.files import read_json, replacing
 from rayflow.core.options import KindOptions
+from rayflow.core.place import Place
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.prompts import SOURCES
 from rayflow.pipeline.storage.artifact import Artifact
@@ -239,8 +239,8 @@ def strict(value: Any) -> Any:
 
 
 def write_page(
-    folder: Path, page: str, numbers: Mapping[str, Any], names: tuple[str, str] = (PAGE, SUMMARY)
-) -> Path:
+    folder: Place, page: str, numbers: Mapping[str, Any], names: tuple[str, str] = (PAGE, SUMMARY)
+) -> Place:
     """Write a page and its numbers into a folder, made if needed, each whole or not at all; returns the page's path."""
     folder.mkdir(parents=True, exist_ok=True)
     # allow_nan: a NaN would make the file unreadable for strict parsers, so it must not get this far.
@@ -250,11 +250,10 @@ def write_page(
     return folder / names[0]
 
 
-def replace_file(path: Path, text: str) -> None:
-    """Write by rename. Lone surrogates, which models do emit, become character references."""
-    part = path.with_name(path.name + ".part")
-    part.write_bytes(text.encode("utf-8", "xmlcharrefreplace"))
-    os.replace(part, path)
+def replace_file(path: Place, text: str) -> None:
+    """Write whole or not at all. Lone surrogates, which models do emit, become character references."""
+    with replacing(path) as pending:
+        pending.write_bytes(text.encode("utf-8", "xmlcharrefreplace"))
 
 
 def committed(plan: Plan) -> dict[str, Artifact]:

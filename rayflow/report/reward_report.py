@@ -5,12 +5,12 @@ shown.
 from __future__ import annotations
 
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from rayflow.core import words
+from rayflow.core.place import Place
 from rayflow.core.stats import excludes_half, sigmoid, wilson
 from rayflow.evaluation.reward_quality import Bin, LengthEffect, RewardQuality
 from rayflow.pipeline.plan import Plan
@@ -107,7 +107,7 @@ class RewardReport(JobReport):
     pairs: JudgedPairs | None = None
 
 
-def write_reward_report(data: RewardReport, folder: Path) -> Path:
+def write_reward_report(data: RewardReport, folder: Place) -> Place:
     """Write `report.html` and `summary.json`, each whole or not at all; returns the page's path."""
     return write_page(folder, page(data), content(data))
 
@@ -207,7 +207,7 @@ def notes(data: RewardReport) -> list[str]:
     return remarks + few_notes(found.num_prompts) + failure_notes(data)
 
 
-def report(plan: Plan) -> tuple[Path, str]:
+def report(plan: Plan) -> tuple[Place, str]:
     """Write `report.html` and `summary.json` into the run's folder, and the card of the reward model.
 
     Returns:

@@ -10,10 +10,10 @@ from __future__ import annotations
 import math
 import re
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import Any
 
 from rayflow.core import words
+from rayflow.core.place import Place, as_place
 from rayflow.pipeline.plan import Plan
 from rayflow.report.charts import mean_of
 from rayflow.report.model_card import write_model_card
@@ -118,7 +118,7 @@ class ReportData(JobReport):
         return tuple(name for name in absent if name not in self.not_part_of_run)
 
 
-def report(plan: Plan) -> tuple[Path, str]:
+def report(plan: Plan) -> tuple[Place, str]:
     """Write `report.html` and `summary.json` into the run's folder, and the card of its model, from what is committed.
 
     Returns:
@@ -129,7 +129,7 @@ def report(plan: Plan) -> tuple[Path, str]:
     return write_report(data, plan.config.root), "\n\n".join(filter(None, (lead(data), typical_sample(data))))
 
 
-def write_card_of(plan: Plan, folder: Path, note: str) -> None:
+def write_card_of(plan: Plan, folder: Place, note: str) -> None:
     """Write the card of a model that was made of a run's trained one, such as by merging, and say how."""
     data = collect(plan)
     write_model_card(plan, data.method, lead(data), [note, *notes(data)], folder)
@@ -163,7 +163,7 @@ def collect(plan: Plan) -> ReportData:
     )
 
 
-def write_report(data: ReportData, folder: Path | str) -> Path:
+def write_report(data: ReportData, folder: Place | str) -> Place:
     """Write `report.html` and `summary.json`, each whole or not at all.
 
     Args:
@@ -171,9 +171,9 @@ def write_report(data: ReportData, folder: Path | str) -> Path:
         folder: where the files go; made if needed.
 
     Returns:
-        Path of the page.
+        Place of the page.
     """
-    return write_page(Path(folder), render(data), summary(data))
+    return write_page(as_place(folder), render(data), summary(data))
 
 
 def render(data: ReportData) -> str:

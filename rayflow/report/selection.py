@@ -17,7 +17,7 @@ from rayflow.core.rows import THINKING, Accepted, LimitedPairs, Orders, Row, Sco
 from rayflow.core.schema import flat, place_in_list
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_table
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 from rayflow.report.charts import Figure, Layer, Values, any_below_zero, mean_of, overlaid, size_of
 from rayflow.report.distributions import Bins, distributions
 from rayflow.report.page import Card
@@ -235,7 +235,7 @@ def selection_section(
 
 
 def _selected(sources: Sequence[Artifact], target: int, scored: bool) -> Iterator[dict[str, np.ndarray]]:
-    for index in range(sources[-1].num_shards):
+    for index in each_shard(sources):
         table = read_table(sources, index, AcceptedRewards if scored else AcceptedOfDrawn)
         cut, drawn = flat(table.column("finish_reasons"), equal_to="length")
         unfinished, _ = flat(table.column("finish_reasons"), equal_to=THINKING)
@@ -275,7 +275,7 @@ def pairing_section(pairs: Artifact) -> PairingSection:
 
 
 def _paired(pairs: Artifact) -> Iterator[dict[str, np.ndarray]]:
-    for index in range(pairs.num_shards):
+    for index in each_shard([pairs]):
         table = read_table([pairs], index, LimitedPairs)
         limited = "num_left_out" in table.column_names  # only where there were limits
         margins, counts = flat(table.column("margins"))
@@ -298,7 +298,7 @@ def reference_section(reference: Artifact, source: str, threshold: float) -> Ref
         threshold: mean difference from which on it is warned of.
     """
     count, total, largest = 0, 0.0, 0.0
-    for index in range(reference.num_shards):
+    for index in each_shard([reference]):
         table = read_table([reference], index, SamplerDifferences)
         values = np.abs(flat(table.column("sampler_differences"))[0])
         known = values[np.isfinite(values)]
@@ -334,7 +334,7 @@ def position_bias(judged: Artifact, source: str) -> PositionBias | None:
 
 
 def _orders(judged: Artifact) -> Iterator[dict[str, np.ndarray]]:
-    for index in range(judged.num_shards):
+    for index in each_shard([judged]):
         table = read_table([judged], index, Orders)
         (first, counts), (second, _) = (flat(table.column(f.name)) for f in fields(Orders)[1:])
         yield {

@@ -15,7 +15,7 @@ from rayflow.core.rows import THINKING, Answered, Answers, Row
 from rayflow.core.schema import flat
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_table
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 from rayflow.report.charts import Figure, Layer, Values, overlaid
 from rayflow.report.overlap import Overlap
 from rayflow.report.page import Card, share_card
@@ -161,7 +161,7 @@ def cut_share(sources: Sequence[Artifact]) -> float | None:
         sources: artifacts of the responses, and last that of the rows that count.
     """
     cut = total = 0
-    for index in range(sources[-1].num_shards):
+    for index in each_shard(sources):
         table = read_table(sources, index, Endings)
         if "finish_reasons" not in table.column_names:
             return None

@@ -15,10 +15,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 
+from rayflow.core.bucket import Bucket
+from rayflow.core.place import as_place, is_url, local
 from rayflow.core.provided import provided
 from rayflow.errors import DataError
 from rayflow.sources.columns import is_asked, is_known
-from rayflow.sources.folders import files_of
+from rayflow.sources.folders import data_in, files_of
 from rayflow.sources.formats import doubt_of, values_of
 from rayflow.sources.hub import hub_data, is_on_hub
 
@@ -68,11 +70,8 @@ def data_files(source: PromptSource) -> list[Path]:
     """
     if source.mix:
         return [path for part in source.mix for path in data_files(part)]
-    if "://" in source.path:
-        raise DataError(
-            f"'{source.path}' is no path: data is read from a file system. Copy it to a disk that all machines see, or "
-            "mount the bucket there."
-        )
+    if is_url(source.path):
+        return _fetched(Bucket.of(source.path), source.split)
     path = provided(Path(source.path).expanduser())
     if path.is_file():
         return [path]
@@ -81,6 +80,18 @@ def data_files(source: PromptSource) -> list[Path]:
     if is_on_hub(source.path):
         return hub_data(source).fetch()
     raise DataError(f"Data file '{path.absolute()}' does not exist. {_missing(source.path)}")
+
+
+def _fetched(place: Bucket, split: str | None) -> list[Path]:
+    """This machine's copies of the data files in a bucket; other splits, and what else lies there, are not fetched."""
+    names = [entry.name for entry in place.entries()]
+    if not names:
+        if not place.is_file():
+            raise DataError(f"Data file '{place}' does not exist. Correct the path.")
+        return [local(place)]
+    chosen = [name.as_posix() for name in data_in(place, map(PurePath, names), split)]
+    folder = local(place, set(chosen).__contains__)
+    return [folder / name for name in chosen]
 
 
 def _missing(given: str) -> str:
@@ -105,7 +116,7 @@ def read_rows(source: PromptSource) -> Iterator[RawRow]:
     """
     files = data_files(source)
     names: list[str] | None = None
-    part = source.split if Path(source.path).expanduser().is_file() else None
+    part = source.split if as_place(source.path).expanduser().is_file() else None
     for path in files:
         try:
             for number, (where, values) in enumerate(values_of(path, part, source.encoding), start=1):

@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path, PurePath
 
+from rayflow.core.place import Place
 from rayflow.errors import DataError
 from rayflow.sources.forms import form_of
 from rayflow.sources.splits import check_one_split, is_of_split
@@ -31,15 +32,22 @@ def files_of(path: Path, split: str | None) -> list[Path]:
     Raises:
         DataError: none, several splits and none is named, or several forms.
     """
-    if (path / "dataset_dict.json").exists() and not split:
+    folder = path / split if split is not None and (path / split).is_dir() else path
+    names = (found.relative_to(path) for found in folder.rglob("*") if found.is_file())
+    return [path / name for name in data_in(path, names, split)]
+
+
+def data_in(path: Place, files: Iterable[PurePath], split: str | None) -> list[PurePath]:
+    """The same of a folder whose files are listed, by their paths in it."""
+    if (path / "dataset_dict.json").is_file() and not split:
         splits = ", ".join(json.loads((path / "dataset_dict.json").read_text())["splits"])
         raise DataError(f"'{path}' holds several splits: set 'split' to one of {splits}.")
     own = split is not None and (path / split).is_dir()
-    folder = path / str(split) if own else path
-    files = sorted(folder.glob("data-*.arrow"))
-    if files and (own or not split):
-        return files
-    names = [found.relative_to(folder) for found in folder.rglob("*") if found.is_file()]
+    folder = PurePath(str(split) if own else "")
+    names = [name.relative_to(folder) for name in files if name.is_relative_to(folder)]
+    saved = sorted(name for name in names if len(name.parts) == 1 and name.match("data-*.arrow"))
+    if saved and (own or not split):
+        return [folder / name for name in saved]
     return [folder / name for name in data_among(names, path, None if own else split, is_of_one=own)]
 
 

@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from itertools import chain, islice
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -18,6 +17,7 @@ import numpy as np
 from rayflow.core.id_set import IdSet
 from rayflow.core.ids import labelled_id, prompt_id
 from rayflow.core.options import build
+from rayflow.core.place import as_place
 from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Example, Failure, LabelledExample, Prompt
 from rayflow.errors import DataError, RayflowError
@@ -190,7 +190,7 @@ class _Reader:
         self._verdicts = Verdicts()
         self._labelled = labelled
         self._labels: list[str] = []  # columns of the last row that called its answer good or bad
-        self._split = source.split if Path(source.path).is_file() else None
+        self._split = source.split if as_place(source.path).expanduser().is_file() else None
 
     def __iter__(self) -> Iterator[tuple[str, Any]]:
         rows = islice(read_rows(self._source), self._source.limit)

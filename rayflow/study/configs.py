@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Any
 
 from rich.console import Console
@@ -14,8 +13,10 @@ from rayflow.config.evaluate import EvaluateConfig, SideOptions
 from rayflow.config.load import as_settings
 from rayflow.config.reward import RewardConfig
 from rayflow.config.study import StudyConfig
+from rayflow.core.place import Place
 from rayflow.errors import ConfigError
 from rayflow.pipeline.evaluation_plan import build_evaluation_plan
+from rayflow.pipeline.reward_plan import build_reward_plan
 from rayflow.pipeline.storage.folders import kept_defaults
 
 PREFERENCES, PROXY = "{preferences}", "{proxy}"
@@ -42,11 +43,11 @@ class Study:
     """
 
     config: StudyConfig
-    folder: Path
+    folder: Place
     overrides: tuple[str, ...] = ()
 
     @property
-    def preferences_file(self) -> Path:
+    def preferences_file(self) -> Place:
         """The preference pairs that the study makes."""
         return self.config.root / "preferences.jsonl"
 
@@ -58,6 +59,19 @@ class Study:
         """The training of the proxy reward on the preferences."""
         found = self._load("proxy", RewardConfig, self.config.root, "proxy")
         return filled(found, {PREFERENCES: str(self.preferences_file)})
+
+    def proxies(self) -> dict[str, RewardConfig]:
+        """The trainings of all reward models, by the words in braces that stand for them."""
+        return {PROXY: self.proxy()} | {
+            f"{{proxy_{name}}}": override(self.proxy(), {**settings, "name": f"proxy-{name}"})
+            for name, settings in self.config.proxies.items()
+        }
+
+    @property
+    def has_proxies(self) -> bool:
+        """Whether the preferences and all reward models are made."""
+        trained = (build_reward_plan(each).artifacts["train"] for each in self.proxies().values())
+        return self.preferences_file.exists() and all(each.committed for each in trained)
 
     def base(self) -> RunConfig:
         """What all rows have in common; also the run that samples and scores for all of them."""
@@ -139,10 +153,10 @@ class Study:
             "evaluation": self._load("evaluation", EvaluateConfig, root, "evaluation"),
         }
 
-    def _path(self, part: str) -> Path:
+    def _path(self, part: str) -> Place:
         return self.folder / getattr(self.config.parts, part)
 
-    def _load(self, part: str, schema: type[Config], runs_dir: Path, name: str) -> Config:
+    def _load(self, part: str, schema: type[Config], runs_dir: Place, name: str) -> Config:
         config = self.config
         own = {"runs_dir": runs_dir, "name": name, "model": config.model}
         settings = [*(as_override(*each) for each in own.items()), f"seed={config.seed}"]
@@ -174,7 +188,7 @@ class Study:
         Raises:
             ConfigError: one of them cannot be used.
         """
-        self.preferences(), self.proxy()
+        self.preferences(), self.proxies()
         for name in self.config.all_rows:
             self.row(name, self.config.seeds[0]), self.gold(name)
         for key, sweep in self.config.sweeps.items():
@@ -187,7 +201,7 @@ class Study:
         self.evaluation(next(iter(self.config.rows)), self.config.seeds[0], self.config.model, {})
 
 
-def load_study(path: Path, overrides: list[str]) -> Study:
+def load_study(path: Place, overrides: list[str]) -> Study:
     """A study from its YAML file.
 
     Args:
@@ -208,9 +222,12 @@ def load_study(path: Path, overrides: list[str]) -> Study:
     return study
 
 
-def known_words(study: Study, proxy: Path) -> dict[str, str]:
-    """What the words in braces stand for; `proxy` is the folder of the trained reward model."""
-    return {PREFERENCES: str(study.preferences_file), PROXY: str(proxy)}
+def known_words(study: Study) -> dict[str, str]:
+    """What the words in braces stand for."""
+    return {PREFERENCES: str(study.preferences_file)} | {
+        word: str(build_reward_plan(config).artifacts["train"].folder / "model")
+        for word, config in study.proxies().items()
+    }
 
 
 def filled(config: Config, known: dict[str, str]) -> Config:

@@ -23,6 +23,7 @@ from rayflow.config.load import load_options
 from rayflow.config.study import StudyConfig, TableOptions
 from rayflow.core import words
 from rayflow.core.files import read_json
+from rayflow.core.place import Place
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.reward_plan import build_reward_plan
 from rayflow.report import plane as draw
@@ -100,7 +101,7 @@ TERMS = (
 """Each name as it is shown, what finds it in a row's title, and what it means."""
 
 
-def write(found: StudyResults, folder: Path) -> tuple[Path, str]:
+def write(found: StudyResults, folder: Place) -> tuple[Place, str]:
     """Write `study.html`, `study.json` and `tables.md`; returns the page's path and the result in a sentence."""
     folder.mkdir(parents=True, exist_ok=True)
     replace_file(folder / TABLES, markdown(found.tables))
@@ -331,7 +332,7 @@ def collect(study: Study) -> StudyResults:
     return StudyResults(study.config, tuple(stored_results(study)), proxy, pairs)
 
 
-def restored(path: Path, overrides: list[str]) -> StudyResults:
+def restored(path: Place, overrides: list[str]) -> StudyResults:
     """What a `study.json` says, without the study's folder.
 
     Args:

@@ -10,11 +10,11 @@ import itertools
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from rayflow.core.place import Place
 from rayflow.core.rows import Verdict
 from rayflow.core.stats import holm, t_quantile, t_tails
 from rayflow.errors import DataError
@@ -84,12 +84,12 @@ class RowResult:
         return cls(**{**known, "rewards": rewards})
 
 
-def result_path(root: Path, row: str, seed: int) -> Path:
+def result_path(root: Place, row: str, seed: int) -> Place:
     """Where the result of a row and seed is kept."""
     return root / "rows" / row / f"seed-{seed}.json"
 
 
-def pairs_path(root: Path) -> Path:
+def pairs_path(root: Place) -> Place:
     """Where what the pairs of all rows are worth is kept."""
     return root / "pairs.json"
 

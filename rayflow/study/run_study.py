@@ -1,7 +1,7 @@
 """Runs a study: preferences, proxy, shared samples and scores, then every row with every seed.
 
 runs/<study>/preferences/, preferences.jsonl    pairs labelled by the gold reward
-runs/<study>/proxy/                             the reward model that is trained on them
+runs/<study>/proxy/, proxy-<name>/              the reward models that are trained on them
 runs/<study>/shared/                            prompts, samples and scores of all rows
 runs/<study>/rows/<row>/seed-<s>/               one run; stages that another row made are shared as files
 runs/<study>/rows/<row>/seed-<s>.json           what was measured: the row is done once this exists
@@ -17,11 +17,9 @@ from __future__ import annotations
 
 import contextlib
 import json
-import shutil
 import time
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import asdict, dataclass, replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -31,6 +29,7 @@ from rich.text import Text
 
 from rayflow.config import JobConfig
 from rayflow.core.files import read_json, write_json
+from rayflow.core.place import Place, delete
 from rayflow.core.rows import PreferencePairs, Scores
 from rayflow.core.words import clock, verbatim
 from rayflow.errors import ArtifactError, DataError, ModelError
@@ -50,7 +49,7 @@ from rayflow.pipeline.storage.progress import stopwatch
 from rayflow.report.reward_report import report as write_reward_report
 from rayflow.study.configs import Study, filled, known_words
 from rayflow.study.results import RowResult, pairs_path, result_of, result_path
-from rayflow.tools.export import write_trl
+from rayflow.tools.export import write_pair_groups, write_trl
 
 
 class StudyRun:
@@ -99,13 +98,17 @@ class StudyRun:
         plan = build_run_plan(study.preferences())
         self._run(plan, stages_of_parts(plan, until="select"))
         # Always: written from the same pairs the file is the same, and from others it must not be the old one.
-        total, _ = write_trl(plan.artifacts, study.preferences_file)
+        if study.proxy().data.train.layout.kind == "groups":
+            total = write_pair_groups(plan.artifacts, study.preferences_file)
+        else:
+            total, _ = write_trl(plan.artifacts, study.preferences_file)
         self._console.print(f"{total:,} pairs -> {verbatim(study.preferences_file)}")
-        self._console.print("\n[bold]proxy[/]")
-        reward = build_reward_plan(fitted(study.proxy()))
-        self._run(reward)
-        self._console.print(write_reward_report(reward)[1])
-        return known_words(study, reward.artifacts["train"].folder / "model")
+        for config in study.proxies().values():
+            self._console.print(f"\n[bold]{config.name}[/]")
+            reward = build_reward_plan(fitted(config))
+            self._run(reward)
+            self._console.print(write_reward_report(reward)[1])
+        return known_words(study)
 
     def _shared(self, known: dict[str, str]) -> JobConfig:
         self._console.print("\n[bold]samples and scores that all rows share[/]")
@@ -177,8 +180,8 @@ class StudyRun:
         """A study trains many models and needs each only until it is measured."""
         if not self._study.config.keep_models:
             folder = plan.artifacts["train"].folder
-            shutil.rmtree(folder / "model", ignore_errors=True)
-            shutil.rmtree(folder / "checkpoints", ignore_errors=True)
+            delete(folder / "model")
+            delete(folder / "checkpoints")
 
 
 def _identity(study: Study, plan: Plan, name: str, seed: int, known: dict[str, str]) -> dict[str, Any]:
@@ -208,10 +211,9 @@ def check_results(study: Study) -> None:
     Raises:
         ArtifactError: see `check_result`.
     """
-    proxy = build_reward_plan(study.proxy()).artifacts["train"]
-    if not (proxy.committed and study.preferences_file.exists()):
+    if not study.has_proxies:
         return
-    known = known_words(study, proxy.folder / "model")
+    known = known_words(study)
     for name in study.config.all_rows:
         for seed in study.config.seeds:
             if result_path(study.config.root, name, seed).exists():
@@ -219,7 +221,7 @@ def check_results(study: Study) -> None:
                     check_result(study, name, seed, known)
 
 
-def _check(path: Path, identity: dict[str, Any]) -> None:
+def _check(path: Place, identity: dict[str, Any]) -> None:
     stored = read_json(path)["identity"]
     if stored != identity:
         changes = "\n".join(f"  {line}" for line in differences(stored, identity))
@@ -303,7 +305,7 @@ def dry_run(study: Study, console: Console) -> None:
     preferences = build_run_plan(study.preferences())
     preflight(preferences, only=stages_of_parts(preferences, until="select"))
     proxy = build_reward_plan(study.proxy()).artifacts["train"]
-    config, made = study.config, proxy.committed and study.preferences_file.exists()
+    config, made = study.config, study.has_proxies
     check_results(study)
     table = Table(box=None, pad_edge=False)
     for heading in ("row", "title", *(f"seed {seed}" for seed in config.seeds)):
@@ -336,9 +338,13 @@ def _needs(study: Study, preferences: Plan, made: bool) -> list[Need]:
     if not made:
         before = needs(preferences, only=stages_of_parts(preferences, until="select"))
         found = [("preferences", need) for need in before]
-        found += [("proxy", need) for need in needs(build_reward_plan(fitted(study.proxy())))]
+        found += [
+            (each.name, need)
+            for each in study.proxies().values()
+            for need in needs(build_reward_plan(fitted(each)))
+        ]
         return [replace(need, stage=f"{part}: {need.stage}") for part, need in found]
-    known = known_words(study, build_reward_plan(study.proxy()).artifacts["train"].folder / "model")
+    known = known_words(study)
     shared = build_run_plan(filled(study.base(), known))
     total = {f"shared: {need.stage}": need for need in needs(shared, only=SHARED)}
     for name in config.all_rows:

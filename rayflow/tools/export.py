@@ -14,16 +14,20 @@ from rich.console import Console
 from rayflow.config import RunConfig
 from rayflow.core.chat import AS_GIVEN, ChatOptions
 from rayflow.core.files import replacing
+from rayflow.core.place import Place
 from rayflow.core.words import verbatim
 from rayflow.errors import ArtifactError, ConfigError
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.stages.base import read_table
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 from rayflow.pipeline.stored_plan import open_plan
 from rayflow.pipeline.tables import responses_are_given
-from rayflow.pipeline.trl import pair_schema, pair_table, trl_rows
+from rayflow.pipeline.trl import as_group, pair_schema, pair_table, trl_rows
+from rayflow.refresh.recipe import STAGES
+from rayflow.refresh.table import Group
 from rayflow.sources.fields import ENDINGS, SCORES
 
 
-def export(folder: Path, format: str, output: Path | None, console: Console) -> None:
+def export(folder: Place, format: str, output: Place | None, console: Console) -> None:
     """Write the pairs of a run to one file.
 
     Raises:
@@ -46,7 +50,7 @@ def export(folder: Path, format: str, output: Path | None, console: Console) -> 
         )
 
 
-def write_trl(artifacts: dict[str, Artifact], output: Path, chat: ChatOptions = AS_GIVEN) -> tuple[int, int]:
+def write_trl(artifacts: dict[str, Artifact], output: Place, chat: ChatOptions = AS_GIVEN) -> tuple[int, int]:
     """Write all pairs to a .jsonl or .parquet file, whole or not at all; `chat` is the run's.
 
     Returns:
@@ -70,6 +74,18 @@ def write_trl(artifacts: dict[str, Artifact], output: Path, chat: ChatOptions = 
                 "few. `rayflow report` shows the rewards; `rayflow select` selects and pairs anew."
             )
     return total, cut
+
+
+def write_pair_groups(artifacts: dict[str, Artifact], output: Place) -> int:
+    """Write a line of JSON for each prompt, with its responses and all their pairs; returns how many pairs."""
+    sources, total = [artifacts[name] for name in STAGES], 0
+    with replacing(output) as pending, open(pending, "w", encoding="utf-8") as file:
+        for index in each_shard(sources):
+            for row in read_table(sources, index, Group).to_pylist():
+                for group in as_group(row):
+                    file.write(json.dumps(group, ensure_ascii=False) + "\n")
+                    total += len(group["pairs"])
+    return total
 
 
 def _num_cut(rows: list[dict[str, Any]]) -> int:

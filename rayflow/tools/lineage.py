@@ -12,12 +12,12 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
 import pyarrow.compute as pc
 
 from rayflow.core.files import read_json
+from rayflow.core.place import Place
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pipeline.plan import stored_stages
 from rayflow.pipeline.storage.artifact import Artifact, fingerprint
@@ -65,7 +65,7 @@ class PairPath:
         return cls(match["prompt"], tuple(int(each) for each in given if each is not None))
 
 
-def trace(folder: Path, text: str) -> dict[str, Any]:
+def trace(folder: Place, text: str) -> dict[str, Any]:
     """Everything that a run knows of a row.
 
     Args:
@@ -123,7 +123,7 @@ def _rows(stages: list[Artifact], prompt: str) -> tuple[dict[str, Any], dict[str
     return rows, records
 
 
-def _stages(folder: Path) -> list[Artifact]:
+def _stages(folder: Place) -> list[Artifact]:
     """The stored stages, in order; of two of a name, as a changed plan leaves them, the one that was begun last."""
     found = [Artifact(each) for each in sorted(folders[-1] for folders in stored_stages(folder).values())]
     if not (folder / "run.json").exists():
@@ -291,7 +291,7 @@ def _verdicts(rows: Mapping[str, Columns]) -> dict[str, dict[str, float]]:
     }
 
 
-def trace_row(path: Path, version: int | None, text: str) -> dict[str, Any]:
+def trace_row(path: Place, version: int | None, text: str) -> dict[str, Any]:
     """Everything that a refresh knows of a row of its table.
 
     Args:

@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from rich.console import Console
 
-from rayflow.core.model_folder import base_of, read_config
+from rayflow.core.model_folder import base_of, fetched, read_config
+from rayflow.core.place import Place
 from rayflow.core.words import verbatim
 from rayflow.errors import ArtifactError, ConfigError, ModelError
 from rayflow.pipeline.stored_plan import open_plan
@@ -27,7 +27,7 @@ NUM_PROMPTS = 32
 """Whose responses are compared."""
 
 
-def merge(folder: Path, output: Path, dtype: str | None, tolerance: float, console: Console) -> float:
+def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, console: Console) -> float:
     """Write the whole model that a run's adapter makes.
 
     Args:
@@ -99,7 +99,7 @@ def merged(adapter: str, branches: Sequence[Branches], dtype: str) -> tuple[Any,
 
     whole = load_policy(str(base_of(adapter)), torch.float32)
     before = logprobs(whole)
-    both = import_peft().PeftModel.from_pretrained(whole, adapter)
+    both = import_peft().PeftModel.from_pretrained(whole, fetched(adapter))
     learnt = logprobs(both.get_base_model())
     model = both.merge_and_unload(safe_merge=True)
     model.to(getattr(torch, dtype)).float()  # rounded, and read as exactly as the others

@@ -10,8 +10,10 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from rayflow.core import words
+from rayflow.core.ahead import ahead
 from rayflow.core.files import read_json, write_json
 from rayflow.core.model_folder import CHECKSUMS, damaged_files
+from rayflow.core.place import width_of
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import ShardStage
@@ -71,7 +73,8 @@ def _is_begun(artifact: Artifact) -> bool:
 def _look(plan: Plan, name: str) -> StageFinding:
     artifact = as_written(plan.artifacts[name])
     shards = sorted(artifact.shards.committed())
-    wrong = {index: said for index in shards if (said := artifact.shards.damage(index))}
+    damage = ahead(artifact.shards.damage, shards, width_of(artifact.folder))
+    wrong = {index: said for index, said in zip(shards, damage, strict=True) if said}
     bad = _damage_of_model(artifact) if (trained := _has_model(plan, artifact)) else []
     files = _damage_of_files(artifact)
     details = (*files.values(), *wrong.values(), *bad)

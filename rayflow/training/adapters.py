@@ -7,12 +7,12 @@ before, prompts that are shared among them. At the start an adapter adds nothing
 from __future__ import annotations
 
 from collections.abc import Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rayflow.core.files import read_json
 from rayflow.core.language_model import import_peft
 from rayflow.core.model_folder import ADAPTER, base_of, hub_identity, is_hub_id, num_experts, resolve_model
+from rayflow.core.place import as_place
 from rayflow.core.seeds import derive
 from rayflow.errors import ModelError
 
@@ -55,7 +55,7 @@ def _check_goes_on(source: str, options: AdapterOptions | None) -> None:
             f"Model '{source}' is an adapter, and all weights are to be trained. Merge it into its model first "
             "(rayflow merge), or train it on, as policies can be: set train.adapter."
         )
-    settings = read_json(Path(resolve_model(source)) / ADAPTER)
+    settings = read_json(as_place(resolve_model(source)) / ADAPTER)
     begun = {
         "kind": "dora" if settings.get("use_dora") else "lora",
         "rank": settings["r"],

@@ -16,6 +16,7 @@ import numpy as np
 import torch
 
 from rayflow.core.model_folder import file_of
+from rayflow.core.place import Place, as_place
 from rayflow.errors import ModelError
 from rayflow.training.adapters import is_adapted
 from rayflow.training.checkpoints import committed_folder, write_checksums
@@ -78,7 +79,7 @@ class Backend(Protocol):
     def load_state(self, folder: Path) -> int:
         """The inverse of `save_state`. Returns the number of optimizer steps done."""
 
-    def save_model(self, folder: Path, source: str) -> None:
+    def save_model(self, folder: Place, source: str) -> None:
         """The trained model as a model folder (see `write_model`), rank 0 writing."""
 
 
@@ -125,7 +126,7 @@ def set_learning_rate(optimizer: Any, value: float) -> None:
         group["lr"] = value
 
 
-def write_model(scorer: Any, state: dict[str, torch.Tensor] | None, folder: Path, source: str) -> None:
+def write_model(scorer: Any, state: dict[str, torch.Tensor] | None, folder: Place, source: str) -> None:
     """A model folder that transformers and vLLM load, complete or not there at all.
 
     safetensors weights, configuration, generation settings of a policy, the tokenizer, what prepares images for a model
@@ -141,7 +142,7 @@ def write_model(scorer: Any, state: dict[str, torch.Tensor] | None, folder: Path
         ModelError: transformers refuses to write it.
     """
     model = scorer.model
-    with committed_folder(Path(folder)) as partial:
+    with committed_folder(as_place(folder)) as partial:
         _drop_generation_settings(model)
         try:
             model.save_pretrained(partial, state_dict=state, max_shard_size=LARGEST_FILE)
@@ -260,7 +261,7 @@ class PlainBackend:
         self._copy_masters()
         return int(state["step"])
 
-    def save_model(self, folder: Path, source: str) -> None:
+    def save_model(self, folder: Place, source: str) -> None:
         """The model as a folder, in the type that it computed in."""
         with torch.no_grad():
             for number, (master, weight) in enumerate(zip(self.masters, self.weights, strict=True)):

@@ -11,16 +11,18 @@ against the SFT target.
 from __future__ import annotations
 
 import math
-import shutil
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
 
+from rayflow.core.bucket import Bucket
 from rayflow.core.device_placement import readers
 from rayflow.core.files import sync
 from rayflow.core.hardware import free_gpu_memory
+from rayflow.core.model_folder import CHECKSUMS
+from rayflow.core.place import Place, as_place, delete, forget_local, move
 from rayflow.errors import DataError, ModelError
 from rayflow.training.memory import model_size
 from rayflow.training.metrics import NUM_PROMPTS, WIN_RATE, Metrics, read_metrics
@@ -45,7 +47,7 @@ class Chooser:
         assert job.options.choose is not None and job.judge is not None
         self._job, self._backend, self._options, self._judge = job, backend, job.options.choose, job.judge
         self._store = store
-        self._folder = Path(job.output_dir) / "candidates"
+        self._folder = as_place(job.output_dir) / "candidates"
         lines = [line for line in read_metrics(job.metrics_path) if line["step"] <= first_step]
         self._rates = {
             int(line["step"]): line.get(WIN_RATE, -math.inf)
@@ -69,6 +71,7 @@ class Chooser:
             if self._backend.rank in readers:
                 share = self._judge(folder, readers.index(self._backend.rank), len(readers))
                 free_gpu_memory()  # of the GPUs that other workers have lent
+        forget_local(folder)
         wins, prompts, asked = self._backend.add_up(np.array(share, dtype=np.float64))
         if not prompts:
             raise DataError("No validation prompt could be answered and scored; see the logs of training.")
@@ -78,7 +81,7 @@ class Chooser:
             self._delete_beaten(step)
         return {NUM_PROMPTS: float(prompts)} | ({WIN_RATE: self._rates[step]} if enough else {})
 
-    def _readers(self, folder: Path) -> list[int]:
+    def _readers(self, folder: Place) -> list[int]:
         """The workers that load the model: all of them, or, where a GPU has no room for it, some on several GPUs."""
         rank, world_size = self._backend.rank, self._backend.world_size
         if not torch.cuda.is_available():
@@ -106,9 +109,9 @@ class Chooser:
         kept = {self._of(number) for number in best}
         for folder in self._folder.iterdir():
             if folder not in kept:
-                shutil.rmtree(folder)
+                delete(folder, first=(CHECKSUMS,))
 
-    def _of(self, step: int) -> Path:
+    def _of(self, step: int) -> Place:
         return self._folder / f"step-{step:08d}"
 
     @property
@@ -135,13 +138,14 @@ class Chooser:
             )
         if self._backend.rank:
             return
-        target = Path(self._job.model_dir)
-        best = self._of(self._best(self._rates))
-        if best.exists() or not target.exists():
-            shutil.rmtree(target, ignore_errors=True)
-            best.rename(target)
-            sync(target.parent)  # before the manifest that says it is there
-        shutil.rmtree(self._folder, ignore_errors=True)
+        target, best = self._job.model_dir, self._of(self._best(self._rates))
+        is_whole = (best / CHECKSUMS).is_file() if isinstance(best, Bucket) else best.exists()
+        if is_whole or not target.exists():
+            delete(target, first=(CHECKSUMS,))
+            move(best, target, last=(CHECKSUMS,))
+            if isinstance(target, Path):
+                sync(target.parent)  # before the manifest that says it is there
+        delete(self._folder)
 
     @staticmethod
     def _best(rates: dict[int, float]) -> int:

@@ -18,8 +18,10 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Protocol
 
+from rayflow.core.bucket import Bucket
 from rayflow.core.files import FULL, sha256_of, storage_error, sync, sync_tree
 from rayflow.core.model_folder import CHECKSUMS
+from rayflow.core.place import Place, copy, delete, scratch
 from rayflow.errors import ArtifactError, StageError
 
 _ROOM = 1 << 20
@@ -109,11 +111,19 @@ class FolderStore:
 
 
 @contextmanager
-def committed_folder(folder: Path) -> Iterator[Path]:
+def committed_folder(folder: Place) -> Iterator[Path]:
     """A temporary folder beside `folder` that takes its place when the block ends without an error.
 
-    It is on the disk by then: what is committed next may name it, whatever happens to the machine.
+    It is on the disk by then: what is committed next may name it, whatever happens to the machine. In a bucket it is
+    whole once its list of checksums is there.
     """
+    if isinstance(folder, Bucket):
+        with scratch() as own:
+            with committed_folder(own / folder.name) as partial:
+                yield partial
+            delete(folder, first=(CHECKSUMS,))
+            copy(own / folder.name, folder, last=(CHECKSUMS,))
+        return
     partial = folder.with_name(folder.name + ".partial")
     shutil.rmtree(partial, ignore_errors=True)
     try:
@@ -163,7 +173,7 @@ def warn_of_damage(name: str, wrong: Sequence[str]) -> None:
     )
 
 
-def refuse_others(folder: Path, pattern: str, runner: str) -> None:
+def refuse_others(folder: Place, pattern: str, runner: str) -> None:
     """Go on only from checkpoints of one's own: from none that it can read, training would begin anew unasked.
 
     Args:

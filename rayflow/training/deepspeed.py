@@ -28,7 +28,10 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 import torch
 
+from rayflow.core.bucket import Bucket
+from rayflow.core.bucket_cache import copy_path, one_at_a_time
 from rayflow.core.hardware import computed_in
+from rayflow.core.place import Place, delete, forget_local
 from rayflow.errors import MissingPackageError, StageError
 from rayflow.training.adapters import is_adapted
 from rayflow.training.backend import make_optimizer, set_learning_rate, trained_weights, write_model
@@ -148,7 +151,7 @@ class DeepSpeedBackend:
         saved = json.loads((folder / SHAPE).read_text())
         if saved == self._shape():
             if self.rank == 0:
-                shutil.rmtree(self._converted, ignore_errors=True)  # left by a try with other workers
+                delete(self._converted)  # left by a try with other workers
             return self._load(folder)
         self._check_convertible(saved)
         with self._universal(folder) as converted:
@@ -185,22 +188,27 @@ class DeepSpeedBackend:
     @contextlib.contextmanager
     def _universal(self, folder: Path) -> Iterator[Path]:
         """The checkpoint in DeepSpeed's universal form, for as long as all workers read it."""
-        if self.rank == 0:
-            convert(folder, _TAG, self._converted)
+        if isinstance(self._converted, Bucket):  # each machine converts its own copy
+            converted = copy_path(self._converted)
+            with self.long_wait(), one_at_a_time(self._converted):
+                convert(folder, _TAG, converted)
+        elif self.rank == 0:
+            convert(folder, _TAG, converted := self._converted)
         else:
-            wait_for(folder, self._converted)
+            wait_for(folder, converted := self._converted)
         # DeepSpeed reads this setting when it loads. It is not part of `engine_config`, because a checkpoint of
         # the same shape is read as it is.
         self.engine._config.load_universal_checkpoint = True
         try:
-            yield self._converted
+            yield converted
         finally:
             self.engine._config.load_universal_checkpoint = False
         torch.distributed.barrier()
+        forget_local(self._converted)
         if self.rank == 0:
-            shutil.rmtree(self._converted)
+            delete(self._converted)
 
-    def save_model(self, folder: Path, source: str) -> None:
+    def save_model(self, folder: Place, source: str) -> None:
         """Gather the weights where they are split, and write the model folder on rank 0."""
         scorer = self.engine.module
         state = self._gathered(scorer.model)
@@ -217,12 +225,12 @@ class DeepSpeedBackend:
         )  # the first worker's number, for all
         yield
         folder.mkdir(parents=True, exist_ok=True)
-        (folder / str(self.rank)).touch()
+        (folder / str(self.rank)).write_bytes(b"")
         while sum(1 for _ in folder.iterdir()) < self.world_size:
             time.sleep(_POLL_S)
         torch.distributed.barrier()
         if self.rank == 0:
-            shutil.rmtree(self._meeting)
+            delete(self._meeting)
 
     def _gathered(self, model: torch.nn.Module) -> dict[str, torch.Tensor]:
         """Whole weights on rank 0, of an adapter only these; an empty dictionary on the other ranks.

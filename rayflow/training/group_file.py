@@ -6,17 +6,16 @@ set stays in memory, however large it is.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import islice
-from pathlib import Path
 
 import numpy as np
 import pyarrow as pa
 
-from rayflow.core.files import read_json, sha256_of, sync, write_json
+from rayflow.core.files import read_json, replacing, sha256_of, write_json
+from rayflow.core.place import Place, as_place, local
 from rayflow.errors import ArtifactError, DataError
 
 _GROUPS_PER_BATCH = 256
@@ -131,7 +130,7 @@ class GroupLengths:
         return self.responses[end - int(self.num_responses[index]) : end].tolist()
 
 
-def write_groups(path: str | Path, groups: Iterable[TrainingGroup]) -> int:
+def write_groups(path: str | Place, groups: Iterable[TrainingGroup]) -> int:
     """Write groups to an uncompressed Arrow file, in bounded memory; the file appears when it is complete.
 
     Its SHA-256 is written beside it, for `are_whole`.
@@ -142,30 +141,30 @@ def write_groups(path: str | Path, groups: Iterable[TrainingGroup]) -> int:
     Raises:
         DataError: a group that training cannot use (see `TrainingGroup.check`).
     """
-    path = Path(path)
+    path = as_place(path)
     path.parent.mkdir(parents=True, exist_ok=True)
-    partial = path.with_name(path.name + ".partial")
+    for stale in path.parent.glob(f".{path.name}.*"):  # of a writer that was killed
+        stale.unlink(missing_ok=True)
     source, total = iter(groups), 0
-    with pa.ipc.new_file(str(partial), _SCHEMA) as writer:
-        while chunk := list(islice(source, _GROUPS_PER_BATCH)):
-            writer.write_batch(_to_batch(chunk))
-            total += len(chunk)
-    sync(partial)
-    digest = sha256_of(partial)
-    os.replace(partial, path)
+    with replacing(path) as partial:
+        with pa.ipc.new_file(str(partial), _SCHEMA) as writer:
+            while chunk := list(islice(source, _GROUPS_PER_BATCH)):
+                writer.write_batch(_to_batch(chunk))
+                total += len(chunk)
+        digest = sha256_of(partial)
     write_json(_digest_path(path), {"sha256": digest})
     return total
 
 
-def are_whole(path: str | Path) -> bool:
+def are_whole(path: str | Place) -> bool:
     """Whether a file is there and what `write_groups` wrote: a flipped bit would be trained on silently."""
     try:
-        return read_json(_digest_path(Path(path)))["sha256"] == sha256_of(Path(path))
+        return read_json(_digest_path(as_place(path)))["sha256"] == sha256_of(as_place(path))
     except (ArtifactError, KeyError, OSError):
         return False
 
 
-def _digest_path(path: Path) -> Path:
+def _digest_path(path: Place) -> Place:
     return path.with_name(f"{path.name}.json")
 
 
@@ -195,10 +194,10 @@ class GroupFile:
         DataError: the file is missing or is not such a file.
     """
 
-    def __init__(self, path: str | Path) -> None:
-        self.path = Path(path)
+    def __init__(self, path: str | Place) -> None:
+        self.path = as_place(path)
         try:
-            reader = pa.ipc.open_file(pa.memory_map(str(self.path)))
+            reader = pa.ipc.open_file(pa.memory_map(str(local(self.path))))
         except (OSError, pa.ArrowInvalid) as error:
             raise DataError(f"Training data '{self.path}' cannot be read: {error}") from error
         if reader.schema not in (_SCHEMA, *_EARLIER):

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Protocol
 
+from rayflow.core.place import Place, as_place
 from rayflow.training.options import Objective, TrainOptions
 
 
@@ -27,32 +27,32 @@ class TrainJob:
 
     options: TrainOptions
     model_path: str
-    groups_path: Path
-    output_dir: Path
+    groups_path: Place
+    output_dir: Place
     seed: int
     judge: Judge | None = None
     objective: Objective = "policy"
     orders: int = 1
 
     @property
-    def metrics_path(self) -> Path:
+    def metrics_path(self) -> Place:
         """One JSON line per optimizer step."""
-        return Path(self.output_dir) / "metrics.jsonl"
+        return as_place(self.output_dir) / "metrics.jsonl"
 
     @property
-    def model_dir(self) -> Path:
+    def model_dir(self) -> Place:
         """The trained model folder."""
-        return Path(self.output_dir) / "model"
+        return as_place(self.output_dir) / "model"
 
     @property
-    def converted_dir(self) -> Path:
+    def converted_dir(self) -> Place:
         """Where a checkpoint is converted for another number of workers; all machines see it."""
-        return Path(self.output_dir) / "universal"
+        return as_place(self.output_dir) / "universal"
 
     @property
-    def meeting_dir(self) -> Path:
+    def meeting_dir(self) -> Place:
         """Where workers wait for each other when it may take long; all machines see it."""
-        return Path(self.output_dir) / "meeting"
+        return as_place(self.output_dir) / "meeting"
 
 
 class Judge(Protocol):
@@ -64,5 +64,5 @@ class Judge(Protocol):
 
     max_failed_fraction: float
 
-    def __call__(self, model_dir: Path, rank: int, world_size: int) -> tuple[float, int, int]:
+    def __call__(self, model_dir: Place, rank: int, world_size: int) -> tuple[float, int, int]:
         """(sum of win shares, prompts that have one, all prompts) of this worker's part of the validation prompts."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import shutil
 from collections.abc import Callable, Iterator
 
 import numpy as np
 
+from rayflow.core.place import delete
 from rayflow.errors import ConfigError
 from rayflow.training.backend import Backend
 from rayflow.training.best_checkpoint import Chooser
@@ -83,8 +83,12 @@ def _train(
                 on_step(metrics)
         due = every and number % every == 0 and number < steps.total
         if due and _agree(backend, pace.has_time()):
+            if log is not None:
+                log.flush()
             with pace.saving():
                 store.save(number, lambda path, number=number: backend.save_state(path, number))
+    if log is not None:
+        log.flush()
     if chooser is not None:
         chooser.keep_best()
     else:
@@ -101,4 +105,4 @@ def try_to_save(job: TrainJob, backend: Backend) -> None:
     folder = job.model_dir.with_name("first-model")
     backend.save_model(folder, job.model_path)
     if backend.rank == 0:
-        shutil.rmtree(folder)
+        delete(folder)

@@ -29,12 +29,13 @@ from rayflow.core.model_folder import (
     Tensors,
     base_of,
     config_path,
+    folder_tensors,
     hub_tensors,
     is_hub_id,
-    local_tensors,
     num_experts,
     resolve_model,
 )
+from rayflow.core.place import as_place, is_url
 from rayflow.training.options import TrainOptions
 from rayflow.training.pack import HEAD_TOKENS, has_plain_head
 
@@ -106,7 +107,9 @@ def model_size(model: str) -> ModelSize | None:
     config = config_path(path)
     if config is None:
         return None
-    tensors = local_tensors(config.parent) or (hub_tensors(path) if is_hub_id(path) else {})
+    tensors = folder_tensors(as_place(path) if is_url(path) else config.parent) or (
+        hub_tensors(path) if is_hub_id(path) else {}
+    )
     return _size(read_json(config), tensors) if tensors else None
 
 

@@ -5,13 +5,17 @@ from __future__ import annotations
 import json
 import math
 import os
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from rayflow.core.bucket import Bucket
+from rayflow.core.files import replacing
+from rayflow.core.log_file import SEND_S
+from rayflow.core.place import Place
 from rayflow.errors import ArtifactError
 
 if TYPE_CHECKING:
@@ -117,24 +121,37 @@ class MetricsLog:
         first_step: lines of steps after this one are removed (steps done at the start; 0: all).
     """
 
-    def __init__(self, path: Path, first_step: int) -> None:
+    def __init__(self, path: Place, first_step: int) -> None:
         self.path = path
-        kept = [line for line in read_metrics(path) if line["step"] <= first_step]
+        self._lines = [json.dumps(line) + "\n" for line in read_metrics(path) if line["step"] <= first_step]
         path.parent.mkdir(parents=True, exist_ok=True)
-        partial = path.with_name(path.name + ".partial")
-        partial.write_text("".join(json.dumps(line) + "\n" for line in kept))
-        os.replace(partial, path)
+        self._replace()
+
+    def _replace(self) -> None:
+        with replacing(self.path) as pending:
+            pending.write_text("".join(self._lines))
+        self._sent = time.monotonic()
+
+    def flush(self) -> None:
+        """Have every step stored. A bucket cannot append: it gets the whole file, every few seconds and here."""
+        if isinstance(self.path, Bucket):
+            self._replace()
 
     def append(self, metrics: Metrics) -> None:
-        """Add one step, at once readable by others. A number that JSON cannot hold becomes null."""
+        """Add one step. A number that JSON cannot hold becomes null."""
         clean = {k: v if math.isfinite(v) else None for k, v in metrics.items()}
+        if isinstance(self.path, Bucket):
+            self._lines.append(json.dumps(clean) + "\n")
+            if time.monotonic() - self._sent > SEND_S:
+                self.flush()
+            return
         with self.path.open("a") as file:
             file.write(json.dumps(clean) + "\n")
 
 
-def read_metrics(path: Path) -> list[Metrics]:
+def read_metrics(path: Place) -> list[Metrics]:
     """All complete lines of a metrics file, in order; empty if there is no such file."""
-    if not path.exists():
+    if not path.is_file():
         return []
     lines = path.read_text().splitlines(keepends=True)
     return [json.loads(line) for line in lines if line.endswith("\n")]  # a killed writer leaves half a line
@@ -143,12 +160,14 @@ def read_metrics(path: Path) -> list[Metrics]:
 class MetricsTail:
     """What has come to a metrics file since it was last looked at, without reading the rest again."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Place) -> None:
         self._path = path
         self._inode, self._offset = -1, 0
 
     def read(self) -> list[Metrics]:
         """Further complete lines, in order; all of them where a restart has replaced the file (see `MetricsLog`)."""
+        if isinstance(self._path, Bucket):  # there it is always replaced
+            return read_metrics(self._path)
         try:
             with self._path.open("rb") as file:
                 now = os.fstat(file.fileno())
@@ -176,7 +195,7 @@ class TrainedOn:
     tokens_per_second: float | None
 
 
-def logged_steps(folder: Path) -> list[Metrics]:
+def logged_steps(folder: Place) -> list[Metrics]:
     """One mapping for each logged step; a last line that was only half written is left out.
 
     Raises:
@@ -206,7 +225,7 @@ def kept_step(steps: Sequence[Metrics]) -> int | None:
     return max(rates, key=lambda step: (rates[step], -step), default=None)
 
 
-def trained_on(folder: Path, totals: Mapping[str, Any]) -> TrainedOn:
+def trained_on(folder: Place, totals: Mapping[str, Any]) -> TrainedOn:
     """What went through a finished training.
 
     Args:

@@ -32,7 +32,7 @@ def rayflow(*arguments: object) -> str:
 def test_the_trl_export_holds_every_pair_once_and_says_what_its_columns_are(
     nightly: Nightly, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, chat: bool
 ) -> None:
-    monkeypatch.setattr(module, "ROWS_PER_FILE", 10)
+    monkeypatch.setattr("rayflow.report.data_set.ROWS_PER_FILE", 10)
     if chat:
         rows = [{"messages": [{"role": "user", "content": f"Tell me of {i}."}]} for i in range(9)]
         nightly.prompts.write_text("".join(json.dumps(row) + "\n" for row in rows))

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from rayflow.config import ComputeOptions, JobConfig, PoolOptions
+from rayflow.core.bucket import Bucket
 from rayflow.core.hardware import free_gpu_memory
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
 
@@ -97,13 +98,18 @@ class LocalRunner:
     def train(self, job: TrainJob, pool: PoolOptions, max_restarts: int, on_step: OnStep) -> list[Metrics]:
         """A plain training loop in this process; an error ends it, running again resumes it."""
         from rayflow.training.backend import PlainBackend
+        from rayflow.training.bucket_checkpoints import BucketStore
         from rayflow.training.checkpoints import FolderStore, refuse_others
         from rayflow.training.loop import train
         from rayflow.training.metrics import read_metrics
 
-        refuse_others(job.output_dir / "checkpoints", "checkpoint_*", "ray")
-        store = FolderStore(job.output_dir / "checkpoints", job.options.keep_checkpoints)
-        train(job, PlainBackend(), store, on_step)
+        folder, keep, backend = job.output_dir / "checkpoints", job.options.keep_checkpoints, PlainBackend()
+        refuse_others(folder, "checkpoint_*", "ray")
+        store = (
+            BucketStore(folder, keep, backend) if isinstance(folder, Bucket) else FolderStore(folder, keep)
+        )
+        train(job, backend, store, on_step)
+        del backend, store
         free_gpu_memory()
         return read_metrics(job.metrics_path)
 

@@ -27,6 +27,10 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from rayflow.core.bucket import Bucket
+from rayflow.core.log_file import LogFile
+from rayflow.core.place import Place, local
+
 # Ray reads these when it is first imported or started; a user's own settings win.
 os.environ.setdefault("RAY_DATA_DISABLE_PROGRESS_BARS", "1")
 os.environ.setdefault("RAY_TRAIN_V2_ENABLED", "1")
@@ -77,7 +81,7 @@ class RayRunner:
         logs: folder of the run for everything that workers print.
     """
 
-    def __init__(self, compute: ComputeOptions, logs: Path) -> None:
+    def __init__(self, compute: ComputeOptions, logs: Place) -> None:
         self._compute = compute
         self._logs = logs
         self._started = False
@@ -90,7 +94,8 @@ class RayRunner:
             StageError: no cluster at the address, or one that this process cannot join.
             ConfigError: too few CPUs or GPUs for the workers of a stage, which is found no later than here.
         """
-        self._quiet.enter_context(_stderr_to(self._logs / "driver.log"))
+        log = self._quiet.enter_context(LogFile(self._logs / "driver.log"))
+        self._quiet.enter_context(_stderr_to(log))
         if not ray.is_initialized():
             if not self._elsewhere:
                 make_private_token()
@@ -185,7 +190,7 @@ class RayRunner:
         )
 
         def on_metrics(metrics: Metrics) -> None:
-            record_step(run_name(Path(job.output_dir).parent), metrics)
+            record_step(run_name(job.output_dir.parent), metrics)
             on_step(metrics)
 
         heading = f"train\n  {pool.num_workers} workers of {pool.num_cpus:g} CPU and {pool.num_gpus:g} GPU"
@@ -258,10 +263,16 @@ def _grows_anywhere(stages: Sequence[ShardStage]) -> str:
 
 def _training_progress(job: TrainJob) -> tuple[int, ...]:
     """What changes as long as a training goes on: steps, or the files of a checkpoint for another number of workers."""
-    return (*_size_and_time(job.metrics_path), sum(1 for _ in job.converted_dir.rglob("*")))
+    if isinstance(job.output_dir, Bucket):  # also the files of a checkpoint on its way there
+        return tuple(
+            entry.st_size
+            for entry in job.output_dir.entries()
+            if not entry.name.startswith(("logs/", "seconds"))
+        )
+    return (*_size_and_time(job.metrics_path), sum(1 for _ in local(job.converted_dir).rglob("*")))
 
 
-def _size_and_time(path: Path) -> tuple[int, int]:
+def _size_and_time(path: Place) -> tuple[int, int]:
     """Size and time of a file's last change; zeros where it is not there yet."""
     try:
         found = path.stat()
@@ -323,7 +334,11 @@ class ShardActor:
     """Holds a stage's model, and takes several shards at once into it."""
 
     def __init__(self, worker: ShardWorker, restarts: Restarts, folder: str) -> None:
-        _log_to(restarts.logs / f"{worker.stage.name}-{os.getpid()}.log")
+        unseal()  # a bucket's credentials may be among the secrets
+        # Two machines may have a process of this number. In a bucket one's log would replace the other's.
+        host = f"{socket.gethostname()}-" if isinstance(restarts.logs, Bucket) else ""
+        self._log = LogFile(restarts.logs / f"{worker.stage.name}-{host}{os.getpid()}.log")
+        _log_to(self._log.__enter__())  # until the process ends
         self._refused: RayflowError | None = None
         try:
             restarts.count(worker.stage.name)
@@ -340,6 +355,8 @@ class ShardActor:
         except _REFUSALS as error:
             # It would be the same in every further try: the first shard says so, and ends the run.
             self._refused = error
+        finally:
+            self._log.send()
 
     async def __call__(self, batch: Batch) -> Batch:
         """Commit the shards of `batch`, and hand their numbers on."""
@@ -356,7 +373,11 @@ class ShardActor:
             # An actor whose engine died would go on failing every shard. Ending the process makes Ray start
             # a fresh one and give it the same shards again.
             print(f"{error} Ending this worker.", file=sys.stderr, flush=True)
+            self._log.send()
             os._exit(1)
+        except Exception:
+            self._log.send()
+            raise
         return batch
 
 
@@ -391,7 +412,7 @@ class StreamOptions:
         stall_minutes: without a finished shard, after which the stream is ended; 0: never.
     """
 
-    logs: Path
+    logs: Place
     max_restarts: int = 3
     stall_minutes: float = 0.0
 
@@ -416,7 +437,8 @@ def run_stream(
             with without_lost_machines(workers, options.logs):
                 return _run_pipeline(workers, left, options, check)
         except MachineLostError:
-            left = [index for index in left if any(index not in w.target.shards.committed() for w in workers)]
+            done = set.intersection(*(worker.target.shards.committed() for worker in workers))
+            left = [index for index in left if index not in done]
             warn(
                 f"a machine was lost, and no other has come: the rest ({count(len(left), 'shard')}) goes to those left."
             )
@@ -489,7 +511,7 @@ def _pool_size(workers: int | WorkerRange, in_flight: int) -> dict[str, int]:
     }
 
 
-def explain(error: BaseException, workers: Sequence[ShardWorker], logs: Path) -> RayflowError:
+def explain(error: BaseException, workers: Sequence[ShardWorker], logs: Place) -> RayflowError:
     """The error that a person can act on, out of Ray's wrappings around it.
 
     Causes do not survive the way from a worker to the driver; its printed traceback does.

@@ -15,12 +15,12 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
 import ray
 
+from rayflow.core.place import Place
 from rayflow.core.signals import interrupt_main_thread, interrupted_by_ourselves
-from rayflow.errors import ArtifactError, StageError
+from rayflow.errors import AWAY, StageError
 from rayflow.pipeline.runners.ray_room import machines
 from rayflow.pipeline.runners.ray_watch import shards_done
 from rayflow.pipeline.stages.base import ShardWorker
@@ -37,7 +37,7 @@ class MachineLostError(Exception):
 
 
 @contextlib.contextmanager
-def without_lost_machines(workers: Sequence[ShardWorker], logs: Path) -> Iterator[None]:
+def without_lost_machines(workers: Sequence[ShardWorker], logs: Place) -> Iterator[None]:
     """End the block when it waits for a machine that is gone.
 
     Args:
@@ -52,7 +52,7 @@ def without_lost_machines(workers: Sequence[ShardWorker], logs: Path) -> Iterato
     def watch() -> None:
         progress, since = None, 0.0
         while not stop.wait(LOOK_S):
-            with contextlib.suppress(OSError, ArtifactError, ray.exceptions.RayError):
+            with contextlib.suppress(*AWAY, ray.exceptions.RayError):
                 alive = machines()
                 hosts: set[str] = set()
                 for path in set(_actors(workers, logs)) - before:
@@ -82,7 +82,7 @@ def without_lost_machines(workers: Sequence[ShardWorker], logs: Path) -> Iterato
         stop.set()
 
 
-def _actors(workers: Sequence[ShardWorker], logs: Path) -> list[Path]:
+def _actors(workers: Sequence[ShardWorker], logs: Place) -> list[Place]:
     """Where the actors of these stages have named their machines (see `Restarts`), those of earlier streams too."""
     return [path for worker in workers for path in (logs / FOLDER).glob(f"{worker.stage.name}-*")]
 
@@ -90,7 +90,9 @@ def _actors(workers: Sequence[ShardWorker], logs: Path) -> list[Path]:
 def _longest(workers: Sequence[ShardWorker]) -> float:
     """Seconds that the slowest shard has taken so far."""
     shards = (worker.target.shards for worker in workers)
-    return max((each.marker(index).seconds for each in shards for index in each.committed()), default=0.0)
+    return max(
+        (marker.seconds for each in shards for _, marker in each.markers(each.committed())), default=0.0
+    )
 
 
 @dataclass(frozen=True)
@@ -103,7 +105,7 @@ class Restarts:
         notice_s: how long Ray may take to notice that a machine is gone, whose processes may have gone before it.
     """
 
-    logs: Path
+    logs: Place
     limit: int
     notice_s: float = 40.0
 

@@ -7,7 +7,7 @@ the workers that are left, and with all again, at a checkpoint, once there is ro
 
 Checkpoints are written where they stay, in storage that all machines see: each worker's files, moved into one
 folder. Ray Train would copy them from each machine's own disk, which a large model's optimizer state may not
-fit on.
+fit on. Those in a bucket are `BucketStore`'s: Ray Train would reach it with another client and other credentials.
 """
 
 from __future__ import annotations
@@ -20,18 +20,23 @@ import re
 import secrets
 import shutil
 import signal
+import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from rayflow.core.bucket import Bucket
 from rayflow.core.files import read_json, sync, write_json
 from rayflow.core.hardware import NO_GPUS
 from rayflow.core.hidden_packages import hide_broken_packages
+from rayflow.core.log_file import LogFile
 from rayflow.core.periodic import every
+from rayflow.core.place import Place, as_place, delete, poll_seconds
 from rayflow.core.secrets import unseal
 from rayflow.errors import (
+    AWAY,
     ArtifactError,
     ConfigError,
     DataError,
@@ -49,7 +54,14 @@ from rayflow.pipeline.runners.ray_room import (
     num_ready,
     room_for,
 )
-from rayflow.training.checkpoints import committed_folder, warn_of_damage, write_checksums, wrong_files
+from rayflow.training.bucket_checkpoints import BucketStore
+from rayflow.training.checkpoints import (
+    CheckpointStore,
+    committed_folder,
+    warn_of_damage,
+    write_checksums,
+    wrong_files,
+)
 from rayflow.training.metrics import Metrics, MetricsTail, read_metrics
 
 if TYPE_CHECKING:
@@ -101,7 +113,7 @@ class TrainResult:
     """
 
     metrics_history: list[Metrics]
-    model_dir: Path
+    model_dir: Place
     num_restarts: int
 
 
@@ -109,7 +121,7 @@ def train_with_ray(
     job: TrainJob,
     compute: TrainCompute,
     name: str,
-    storage_path: str | Path,
+    storage_path: str | Place,
     on_progress: Callable[[Metrics], None] | None = None,
 ) -> TrainResult:
     """Train on the cluster that the caller has connected to (`ray.init`).
@@ -126,7 +138,7 @@ def train_with_ray(
     """
     starts = _starts_path(job)
     before = _count_lines(starts)
-    with _quiet_driver(_logs(job)), _tail(job.metrics_path, on_progress):
+    with LogFile(_logs(job) / "driver.log") as log, _quiet_driver(log), _tail(job.metrics_path, on_progress):
         _fit(job, compute, name, str(storage_path))
     return TrainResult(
         metrics_history=read_metrics(job.metrics_path),
@@ -142,7 +154,7 @@ def _fit(job: TrainJob, compute: TrainCompute, name: str, storage_path: str) -> 
     failures, num_workers = 0, compute.num_workers
     while True:
         there = machines()
-        shutil.rmtree(_hosts_path(job), ignore_errors=True)
+        delete(_hosts_path(job))
         try:
             return _fit_once(job, compute, num_workers, name, storage_path)
         except ray.train.TrainingFailedError as error:
@@ -170,12 +182,15 @@ def _fit_once(job: TrainJob, compute: TrainCompute, num_workers: int, name: str,
     import ray.train
     from ray.train.torch import TorchConfig, TorchTrainer
 
-    store = RayStore(
-        Path(storage_path, name), compute.num_workers - num_workers, compute.resources_per_worker
-    )
+    checkpoints = as_place(storage_path) / name
+    if isinstance(checkpoints, Bucket):  # Ray Train asks for a folder all the same, and leaves a mark in it
+        storage_path = os.path.join(tempfile.gettempdir(), f"rayflow-train-{os.getuid()}")
+    else:
+        RayStore(checkpoints).mend_list()
+    missing = (compute.num_workers - num_workers, compute.resources_per_worker)
     trainer = TorchTrainer(
         _worker,
-        train_loop_config={"job": job, "store": store, "folder": os.getcwd()},
+        train_loop_config={"job": job, "checkpoints": checkpoints, "missing": missing, "folder": os.getcwd()},
         torch_config=TorchConfig(backend="nccl" if compute.use_gpu else "gloo", timeout_s=compute.timeout_s),
         scaling_config=ray.train.ScalingConfig(
             num_workers=num_workers,
@@ -191,7 +206,6 @@ def _fit_once(job: TrainJob, compute: TrainCompute, num_workers: int, name: str,
             worker_runtime_env={} if compute.use_gpu else {"env_vars": NO_GPUS},
         ),
     )
-    store.mend_list()
     before = signal.getsignal(signal.SIGINT)
     try:
         trainer.fit()
@@ -216,13 +230,15 @@ def _worker(config: dict[str, Any]) -> None:
     job: TrainJob = config["job"]
     rank = ray.train.get_context().get_world_rank()
     if rank == 0:
-        _logs(job).mkdir(parents=True, exist_ok=True)
-        with _starts_path(job).open("a") as file:
+        with LogFile(_starts_path(job)) as starts, starts.open("a") as file:
             file.write("start\n")
     _hosts_path(job).mkdir(parents=True, exist_ok=True)
     (_hosts_path(job) / str(rank)).write_text(ray.get_runtime_context().get_node_id())
-    with logs_to(_logs(job) / f"worker-{rank}.log"):
-        train(job, DeepSpeedBackend(), config["store"])
+    backend, folder = DeepSpeedBackend(), config["checkpoints"]
+    keep = job.options.keep_checkpoints
+    store = BucketStore(folder, keep, backend, _PREFIX) if isinstance(folder, Bucket) else RayStore(folder)
+    with LogFile(_logs(job) / f"worker-{rank}.log") as log, logs_to(log):
+        train(job, backend, Growing(store, *config["missing"]))
 
 
 class MoreRoomError(Exception):
@@ -249,15 +265,15 @@ def _explain(error: Exception, job: TrainJob) -> RayflowError:
     return StageError(f"Training failed and the restarts are used up: {last} (logs: {_logs(job)}).")
 
 
-def _logs(job: TrainJob) -> Path:
-    return Path(job.output_dir) / "logs"
+def _logs(job: TrainJob) -> Place:
+    return as_place(job.output_dir) / "logs"
 
 
-def _starts_path(job: TrainJob) -> Path:
+def _starts_path(job: TrainJob) -> Place:
     return _logs(job) / "starts.txt"
 
 
-def _hosts_path(job: TrainJob) -> Path:
+def _hosts_path(job: TrainJob) -> Place:
     """Where each worker of a try names its machine."""
     return _logs(job) / "hosts"
 
@@ -268,15 +284,14 @@ def _hosts(job: TrainJob, num_workers: int) -> set[str]:
     return set(found) if len(found) == num_workers and all(found) else set()
 
 
-def _count_lines(path: Path) -> int:
+def _count_lines(path: Place) -> int:
     return len(path.read_text().splitlines()) if path.exists() else 0
 
 
 @contextlib.contextmanager
-def _quiet_driver(folder: Path) -> Iterator[None]:
+def _quiet_driver(log: Path) -> Iterator[None]:
     """Ray Train's own messages on the driver go to a file: the terminal belongs to the progress bar."""
-    folder.mkdir(parents=True, exist_ok=True)
-    handler = logging.FileHandler(folder / "driver.log")
+    handler = logging.FileHandler(log)
     logger = logging.getLogger("ray.train")
     handlers, propagate = logger.handlers, logger.propagate
     logger.handlers, logger.propagate = [handler], False
@@ -288,7 +303,7 @@ def _quiet_driver(folder: Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _tail(path: Path, on_progress: Callable[[Metrics], None] | None) -> Iterator[None]:
+def _tail(path: Place, on_progress: Callable[[Metrics], None] | None) -> Iterator[None]:
     """Report the steps that appear in `path`, each once, also across restarts that repeat some."""
     if on_progress is None:
         yield
@@ -302,26 +317,61 @@ def _tail(path: Path, on_progress: Callable[[Metrics], None] | None) -> Iterator
                 seen = int(metrics["step"])
                 on_progress(metrics)
 
-    with every(_POLL_S, report, "training", at_end=True):
+    with every(poll_seconds(path, _POLL_S), report, "training", at_end=True, forgive=AWAY):
         yield
 
 
-class RayStore:
-    """A `training.checkpoints.CheckpointStore` of the worker that it is made in.
+@dataclass
+class Growing:
+    """A `CheckpointStore` around another, for a group that may have lost workers.
 
-    Args:
-        folder: of the run in Ray Train's storage.
+    Attributes:
+        store: keeps the checkpoints.
         num_missing: workers that the group has fewer than was asked for. Once there is room for any, all workers raise
             `MoreRoomError` behind a checkpoint.
         resources: of each worker.
     """
 
-    def __init__(
-        self, folder: str | Path, num_missing: int = 0, resources: Mapping[str, float] | None = None
-    ) -> None:
+    store: CheckpointStore
+    num_missing: int
+    resources: Mapping[str, float]
+    _places: Sequence[PlacementGroup] = ()
+
+    def save(self, step: int, write: Callable[[Path], None]) -> None:
+        """See `CheckpointStore.save`."""
+        import ray.train
+        from ray.train.collective import broadcast_from_rank_zero
+
+        self.store.save(step, write)
+        if self.num_missing:
+            more = ray.train.get_context().get_world_rank() == 0 and num_ready(self._places, _POLL_S) > 0
+            if broadcast_from_rank_zero(more):
+                give_back(self._places)
+                ray.train.get_all_reported_checkpoints()  # returns when this one is among them
+                raise MoreRoomError
+
+    def newest(self) -> contextlib.AbstractContextManager[Path | None]:
+        """See `CheckpointStore.newest`.
+
+        From here on the first worker asks for room for those that are missing: a cluster needs minutes to grow. Not
+        before the group has its own places, which it would take.
+        """
+        import ray.train
+
+        if self.num_missing and ray.train.get_context().get_world_rank() == 0:
+            self._places = ask_for_places(self.num_missing, self.resources)
+        return self.store.newest()
+
+    def steps(self) -> list[int]:
+        """See `CheckpointStore.steps`."""
+        return self.store.steps()
+
+
+class RayStore:
+    """A `CheckpointStore` of the worker that it is made in; `folder` is that of the run in Ray Train's storage."""
+
+    def __init__(self, folder: str | Path) -> None:
         self.folder = Path(folder)
-        self.num_missing, self.resources = num_missing, resources or {}
-        self._places: Sequence[PlacementGroup] = ()
 
     def save(self, step: int, write: Callable[[Path], None]) -> None:
         """See `training.checkpoints.CheckpointStore.save`; waits until every worker has written.
@@ -348,24 +398,12 @@ class RayStore:
             checkpoint=Checkpoint.from_directory(folder),
             checkpoint_upload_mode=CheckpointUploadMode.NO_UPLOAD,
         )
-        if self.num_missing:
-            more = rank == 0 and num_ready(self._places, _POLL_S) > 0
-            if broadcast_from_rank_zero(more):
-                give_back(self._places)
-                ray.train.get_all_reported_checkpoints()  # returns when this one is among them
-                raise MoreRoomError
 
     @contextlib.contextmanager
     def newest(self) -> Iterator[Path | None]:
-        """See `training.checkpoints.CheckpointStore.newest`; all workers look at it together.
-
-        From here on the first one asks for room for those that are missing: a cluster needs minutes to grow. Not
-        before the group has its own places, which it would take.
-        """
+        """See `training.checkpoints.CheckpointStore.newest`; all workers look at it together."""
         import ray.train
 
-        if self.num_missing and ray.train.get_context().get_world_rank() == 0:
-            self._places = ask_for_places(self.num_missing, self.resources)
         saved = [each.checkpoint for each in ray.train.get_all_reported_checkpoints()]
         if ray.train.get_context().get_world_rank() == 0:
             self._clear_strays({Path(checkpoint.path).name for checkpoint in saved})

@@ -28,10 +28,12 @@ from typing import Any
 import ray
 from ray.util.metrics import Counter, Gauge, Histogram
 
+from rayflow.core.log_file import LogFile
 from rayflow.core.periodic import every
+from rayflow.core.place import Place, poll_seconds
 from rayflow.core.rows import Accepted, Scores
 from rayflow.core.signals import interrupt_main_thread
-from rayflow.errors import ArtifactError, StageError
+from rayflow.errors import AWAY, StageError
 from rayflow.pipeline.stages.base import ShardWorker, Work
 from rayflow.pipeline.storage.folders import run_name
 from rayflow.training.metrics import Metrics
@@ -61,7 +63,7 @@ _TRAINING = {
 
 @contextlib.contextmanager
 def stall_watch(
-    minutes: float, progress: Callable[[], Hashable], state: Callable[[], str], logs: Path
+    minutes: float, progress: Callable[[], Hashable], state: Callable[[], str], logs: Place
 ) -> Iterator[None]:
     """End the block when it makes no progress.
 
@@ -103,12 +105,12 @@ def stall_watch(
         stop.set()
 
 
-def _state_of(state: Callable[[], str], minutes: float, logs: Path) -> tuple[str, str]:
+def _state_of(state: Callable[[], str], minutes: float, logs: Place) -> tuple[str, str]:
     """The first line of what is being done, and where the rest is; the run is ended, whatever cannot be written."""
     try:
         what = state()
         return what.splitlines()[0], f"is in {_write_state(what, minutes, logs)}"
-    except (OSError, ArtifactError) as error:
+    except AWAY as error:
         return "the run", f"could not be written down ({error})"
 
 
@@ -121,7 +123,7 @@ def _watch(
     while not stop.wait(min(_POLL_S, 60 * minutes / 4)):
         now = seen
         # Storage that does not answer has made no progress either.
-        with contextlib.suppress(OSError, ArtifactError):
+        with contextlib.suppress(*AWAY):
             now = progress()
         if now != seen:
             seen, since = now, time.monotonic()
@@ -153,20 +155,22 @@ def stream_state(workers: Sequence[ShardWorker]) -> str:
     return "\n".join(lines)
 
 
-def _write_state(what: str, minutes: float, logs: Path) -> Path:
+def _write_state(what: str, minutes: float, logs: Place) -> Place:
     """A file with all that is known.
 
     First what cannot hang, then what Ray says, if it answers.
     """
     path = logs / f"stall-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.txt"
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with open(path, "w", encoding="utf-8") as file:
-        file.write(f"Nothing was finished for {minutes:g} minutes.\n\n{what}\n\nThreads of this process:\n")
-        file.flush()
-        faulthandler.dump_traceback(file)
-    asking = threading.Thread(target=_append_ray_state, args=(path,), daemon=True)
-    asking.start()
-    asking.join(_ASK_RAY_S)
+    with LogFile(path) as log:
+        with open(log, "w", encoding="utf-8") as file:
+            file.write(
+                f"Nothing was finished for {minutes:g} minutes.\n\n{what}\n\nThreads of this process:\n"
+            )
+            file.flush()
+            faulthandler.dump_traceback(file)
+        asking = threading.Thread(target=_append_ray_state, args=(log,), daemon=True)
+        asking.start()
+        asking.join(_ASK_RAY_S)
     return path
 
 
@@ -242,7 +246,14 @@ def watched_queues(workers: Sequence[ShardWorker]) -> Iterator[None]:
 
     publish()
     # Listing very many shards may take a while.
-    with every(_QUEUE_S, publish, "queues", rest=20, at_end=True, forgive=(OSError,)):
+    with every(
+        poll_seconds(workers[0].target.folder, _QUEUE_S),
+        publish,
+        "queues",
+        rest=20,
+        at_end=True,
+        forgive=AWAY,
+    ):
         yield
 
 

@@ -8,6 +8,7 @@ is bounded by the shards in flight.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -18,6 +19,7 @@ import pyarrow as pa
 from rich.console import Console
 
 from rayflow.config import PoolOptions
+from rayflow.core.bucket import Bucket
 from rayflow.core.options import KindOptions
 from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Failure, Row
@@ -186,22 +188,30 @@ class ShardWorker:
 
     async def run(self, index: int) -> Work | None:
         """Compute and commit shard `index`; returns what was done, or None if it was committed already."""
-        if self.target.shards.has(index):
+        if await self._stored(self.target.shards.has, index):
             return None
         begin = time.monotonic()
-        rows = self.stage.read(self.sources, index)
+        rows = await self._stored(self.stage.read, self.sources, index)
         outcomes = await self.stage.process(rows) if rows else []
         if len(outcomes) != len(rows):
             raise StageError(f"{self.stage.name} returned {len(outcomes)} outcomes for {len(rows)} rows.")
-        if self.identity is not None:
-            # This may be what a killed run left behind, and another run have begun the stage anew meanwhile.
-            self.target.check(self.identity)
         kept = [outcome for outcome in outcomes if isinstance(outcome, Row)]
         failures = [outcome for outcome in outcomes if isinstance(outcome, Failure)]
         table = to_table(kept, self.stage.writes)
         work = Work(kept, failures, time.monotonic() - begin, self.stage.count_tokens(kept))
-        self.target.shards.write(index, table, failures=failures, seconds=work.seconds, tokens=work.tokens)
+        noted = {"failures": failures, "seconds": work.seconds, "tokens": work.tokens}
+        await self._stored(self.target.shards.write, index, table, check=self._check_identity, **noted)
         return work
+
+    def _check_identity(self) -> None:
+        if self.identity is not None:
+            self.target.check_still(self.identity)
+
+    async def _stored(self, call: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
+        """Call what reads or writes storage. While a bucket is waited for, an engine goes on with the other shards."""
+        if isinstance(self.target.folder, Bucket):
+            return await asyncio.to_thread(call, *arguments, **named)
+        return call(*arguments, **named)
 
 
 def read_rows(

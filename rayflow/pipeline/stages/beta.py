@@ -15,7 +15,7 @@ import numpy as np
 from rayflow.core.rows import Scores
 from rayflow.errors import DataError
 from rayflow.pipeline.stages.base import StageContext, WholeStage, read_rows
-from rayflow.pipeline.storage.artifact import Artifact, as_written
+from rayflow.pipeline.storage.artifact import Artifact, as_written, each_shard
 from rayflow.selection.beta import BetaTarget, solve
 
 BATCH_PROMPTS = 1_024
@@ -55,7 +55,7 @@ def reward_batches(scored: Artifact) -> Iterator[np.ndarray]:
         DataError: two prompts have different numbers of candidates.
     """
     waiting: list[np.ndarray] = []
-    for index in range(scored.num_shards):
+    for index in each_shard([scored]):
         waiting += [row.rewards for row in read_rows([scored], index, Scores)]
         if len(waiting) >= BATCH_PROMPTS:
             yield stacked(waiting)

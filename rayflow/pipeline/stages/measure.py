@@ -37,7 +37,7 @@ from rayflow.evaluation.win_rate import WinRate
 from rayflow.pipeline.stages.base import ShardStage, StageContext, WholeStage, read_rows
 from rayflow.pipeline.stages.evaluate import EvaluateStage
 from rayflow.pipeline.stages.side_by_side import SideBySideStage
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 
 Artifacts = dict[str, Artifact]
 
@@ -175,7 +175,7 @@ def judged_rows(judge: SideBySideStage, artifacts: Artifacts) -> list[tuple[Answ
 
 
 def _rows(sources: Sequence[Artifact], view: type[Any]) -> Iterator[Any]:
-    for index in range(sources[-1].num_shards):
+    for index in each_shard(sources):
         yield from read_rows(sources, index, view)
 
 

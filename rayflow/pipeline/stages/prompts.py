@@ -1,6 +1,6 @@
 """First stage: rows of the user's file into shards. Row out: `Prompt`, or `Example` with the given responses.
 
-How files are read and rows understood is in `rayflow.sources`. Of the rows two shards are in memory at most.
+How files are read and rows understood is in `rayflow.sources`. Of the rows a few shards are in memory at most.
 """
 
 from __future__ import annotations
@@ -8,9 +8,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any
 
 from rayflow.config import PromptSource
+from rayflow.core.ahead import ahead
+from rayflow.core.place import width_of
 from rayflow.core.rows import Example, Failure, LabelledExample, Prompt
 from rayflow.core.schema import to_table
 from rayflow.errors import DataError
@@ -65,20 +68,30 @@ class PromptStage(WholeStage):
 
     def _write_shards(self, context: StageContext, taken: Counter[str]) -> int:
         """How many there are. Those of a stage that was begun keep the size that they were begun with."""
-        artifact, example = context.artifact, ""
-        size = self.shard_size if artifact.identity is None else artifact.shard_size or self.shard_size
-        num_shards = num_rows = num_failures = 0
+        artifact = context.artifact
+        is_begun = artifact.identity is not None
+        size = (is_begun and artifact.shard_size) or self.shard_size
+        done = artifact.shards.committed() if is_begun else set()
+
+        def write(shard: tuple[int, tuple[list[Prompt], list[Failure]]]) -> None:
+            index, (rows, failures) = shard
+            if index not in done:
+                artifact.shards.write(index, to_table(rows, self.writes), failures=failures)
+
+        shards = self._shards(size, taken)
+        first = next(shards)  # a file without prompts begins nothing
+        artifact.begin(context.identity, num_shards=None, shard_size=size)
+        return sum(1 for _ in ahead(write, enumerate(chain([first], shards)), width_of(artifact.folder)))
+
+    def _shards(self, size: int, taken: Counter[str]) -> Iterator[tuple[list[Prompt], list[Failure]]]:
+        num_rows, num_failures, example = 0, 0, ""
         for rows, failures in shards_of(self.read(taken=taken), size):
             num_rows, num_failures = num_rows + len(rows), num_failures + len(failures)
             example = example or (failures[0].detail if failures else "")
             if num_rows or len(failures) >= MAX_FAILURES:
-                artifact.begin(context.identity, num_shards=None, shard_size=size)
-                if not artifact.shards.has(num_shards):
-                    artifact.shards.write(num_shards, to_table(rows, self.writes), failures=failures)
-                num_shards += 1
+                yield rows, failures
         if not num_rows:
             raise no_prompts(self.source, num_failures, example)
-        return num_shards
 
 
 def source_identity(source: PromptSource) -> dict[str, Any]:

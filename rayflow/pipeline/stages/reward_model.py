@@ -44,7 +44,7 @@ from rayflow.pipeline.stages.base import (
 )
 from rayflow.pipeline.stages.prompts import PromptStage, source_identity
 from rayflow.pipeline.stages.train import TrainStage
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 from rayflow.rewards.base import close_reward, is_pairwise, preferences, scores_of
 from rayflow.sources.base import NO_PREFERENCE, OTHER_SPLIT, UNANSWERED
 from rayflow.sources.read import Look, ignore, read
@@ -235,7 +235,7 @@ class RankerTrainStage(TrainStage):
         """Two groups per pair, one for each order, one shard in memory at a time."""
         from rayflow.training.group_file import TrainingGroup
 
-        for index in range(sources[-1].num_shards):
+        for index in each_shard(sources):
             for row in read_rows(sources, index, Comparisons):
                 shown = [pair for pair in row.pairs for _ in range(self.orders)]
                 for pair, text, letter in zip(shown, row.comparison_token_ids, row.letters, strict=True):
@@ -365,5 +365,5 @@ def judged_pairs(sources: list[Artifact]) -> JudgedPairs:
 
 
 def _rows(sources: list[Artifact]) -> Iterator[JudgedRow]:
-    for index in range(sources[-1].num_shards):
+    for index in each_shard(sources):
         yield from read_rows(sources, index, JudgedRow)

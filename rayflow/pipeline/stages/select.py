@@ -37,7 +37,7 @@ from rayflow.pipeline.stages.base import (
     row_failure,
 )
 from rayflow.pipeline.stages.pair import Verdicts
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 from rayflow.rewards.base import close_reward, reads_orders
 from rayflow.selection.base import distinct
 from rayflow.sources.base import UNANSWERED
@@ -343,7 +343,7 @@ class RangeStage(WholeStage):
         context.artifact.begin(context.identity, num_shards=0)
         scored = context.artifacts[self.inputs[0]]
         low, high = np.inf, -np.inf
-        for index in range(scored.num_shards):
+        for index in each_shard([scored]):
             rewards, _ = flat(read_table([scored], index, Scores).column("rewards"))
             low, high = rewards.min(initial=low), rewards.max(initial=high)
         if low > high:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
@@ -17,6 +16,7 @@ import numpy as np
 from rayflow.core.branches import why_not_shared
 from rayflow.core.model_folder import read_config
 from rayflow.core.options import build
+from rayflow.core.place import Place
 from rayflow.core.rows import EncodedTarget, Scores, never_answered
 from rayflow.core.words import verbatim
 from rayflow.errors import DataError, StageError
@@ -25,7 +25,7 @@ from rayflow.pipeline.stages.base import StageContext, WholeStage, read_rows
 from rayflow.pipeline.stages.pair import NO_PAIRS
 from rayflow.pipeline.stages.reference import PairedTokens, places_in_pairs
 from rayflow.pipeline.stages.validation import Validation
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 from rayflow.pipeline.storage.progress import StepProgress
 from rayflow.training.metrics import PEAK_RSS
 from rayflow.training.options import Objective, TrainOptions
@@ -136,7 +136,7 @@ class TrainStage(WholeStage):
             "unshared": unshared,
         }
 
-    def _write_groups(self, path: Path, context: StageContext, wanted: Needs) -> None:
+    def _write_groups(self, path: Place, context: StageContext, wanted: Needs) -> None:
         """The training data, unless it is there; from the same shards it is the same, so training can go on with it."""
         from rayflow.training.group_file import are_whole, write_groups
 
@@ -201,7 +201,7 @@ def training_groups(sources: list[Artifact], wanted: Needs) -> Iterator[Training
         DataError: a group lacks the rewards that the loss reads.
     """
     view = _VIEWS[wanted.reference, wanted.scores]
-    for index in range(sources[-1].num_shards):
+    for index in each_shard(sources):
         targets = {}
         if wanted.targets:
             rows = read_rows(sources[:1], index, EncodedTarget)

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -14,7 +13,9 @@ import pyarrow.parquet as pq
 
 from rayflow.config import RunConfig
 from rayflow.core.chat import AS_GIVEN, ChatOptions, prompt_token_ids
+from rayflow.core.files import replacing
 from rayflow.core.options import KindOptions, build
+from rayflow.core.place import Place, local
 from rayflow.core.registry import resolve
 from rayflow.core.rows import Answered, Answers, Responses
 from rayflow.core.schema import from_table, to_table
@@ -24,7 +25,7 @@ from rayflow.engines.base import Engine, SamplingOptions
 from rayflow.errors import DataError, RewardError
 from rayflow.evaluation.win_rate import comparable, compare, compare_all
 from rayflow.pipeline.stages.base import read_rows, row_failure
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.pipeline.storage.artifact import Artifact, each_shard
 from rayflow.rewards.base import close_reward, is_pairwise, scores_of
 from rayflow.training.memory import model_size
 
@@ -45,7 +46,7 @@ class ProxyJudge:
         reward_bytes: of the reward's weights, which lie beside the policy's.
     """
 
-    rows: Path
+    rows: Place
     engine: KindOptions
     sampling: SamplingOptions
     reward: KindOptions
@@ -54,7 +55,7 @@ class ProxyJudge:
     chat: ChatOptions = AS_GIVEN
     reward_bytes: float = 0.0
 
-    def __call__(self, model_dir: Path, rank: int, world_size: int) -> tuple[float, int, int]:
+    def __call__(self, model_dir: Place, rank: int, world_size: int) -> tuple[float, int, int]:
         """See `training.job.Judge`. A prompt without an answer, or whose answers have no score, does not count."""
         engine, reward = build("engine", self.engine), build("reward", self.reward)
         with contextlib.ExitStack() as ends:
@@ -64,7 +65,7 @@ class ProxyJudge:
             engine.setup(str(model_dir))
             reward.setup()
             view = Answers if is_pairwise(reward) else Answered
-            rows = from_table(pq.read_table(self.rows), view)[rank::world_size]
+            rows = from_table(pq.read_table(local(self.rows)), view)[rank::world_size]
             return *self._wins(engine, reward, rows), len(rows)
 
     def _wins(self, engine: Engine, reward: Any, rows: Sequence[Any]) -> tuple[float, int]:
@@ -151,12 +152,13 @@ class Validation:
         reward = build("reward", self.reward)
         return reward.models if is_pairwise(reward) else None
 
-    def judge(self, sources: list[Artifact], folder: Path, seed: int, precision: str) -> ProxyJudge:
+    def judge(self, sources: list[Artifact], folder: Place, seed: int, precision: str) -> ProxyJudge:
         """Gather the baseline's rows in one file, for all workers."""
         path = folder / "validation.parquet"
         view = Answered if self.rankers is None else Answers
-        rows = [row for i in range(sources[-1].num_shards) for row in read_rows(sources, i, view)]
-        pq.write_table(to_table(rows, view), path)
+        rows = [row for i in each_shard(sources) for row in read_rows(sources, i, view)]
+        with replacing(path) as pending:
+            pq.write_table(to_table(rows, view), pending)
         engine = resolve("engine", "transformers").Config(dtype=precision)
         return ProxyJudge(
             path,

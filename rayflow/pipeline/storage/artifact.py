@@ -21,12 +21,9 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
-import os
 import secrets
-import shutil
 import time
-from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
@@ -34,8 +31,11 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from rayflow.core.ahead import ahead
+from rayflow.core.bucket import Bucket
 from rayflow.core.files import read_json, replacing, write_json, writing
 from rayflow.core.formats import Format
+from rayflow.core.place import Place, as_place, create, delete, move, names_in, width_of, write_new
 from rayflow.core.rows import Failure
 from rayflow.core.schema import amend
 from rayflow.errors import ArtifactError
@@ -46,6 +46,11 @@ _AFTER_SCORES = ("range", "beta", "select", "pair", "reference", "train")
 FORMAT = Format("a run", number=2, first=2)
 """Of `stage.json` and `manifest.json`; a step takes the content of either."""
 
+WHOLE_BY = ("stage.json", "manifest.json")
+"""What is copied last, and deleted first, where a folder cannot be renamed."""
+COPYING = ".copying"
+"""In a bucket, in the folder of a stage that is on its way from another run."""
+
 HASHED_BYTES = 8 << 20
 """Up to this size a shard is read whole and held against its SHA-256; of a larger one, read column by column,
 the pages carry checksums of their own."""
@@ -54,8 +59,8 @@ the pages carry checksums of their own."""
 class Artifact:
     """One stage's folder. Cheap to build and to send to a worker; holds no open files."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = Path(folder)
+    def __init__(self, folder: Place) -> None:
+        self.folder = as_place(folder)
         self.shards = Shards(self.folder / "shards")
 
     @property
@@ -66,13 +71,24 @@ class Artifact:
     @property
     def committed(self) -> bool:
         """Whether the whole stage is finished."""
-        return (self.folder / "manifest.json").exists()
+        return (self.folder / "manifest.json").is_file()
+
+    @property
+    def exists(self) -> bool:
+        """Whether the stage has a folder. In a bucket, what a killed copy or move has left is none."""
+        if isinstance(self.folder, Path):
+            return self.folder.exists()
+        return self.committed or (self.identity is not None and not (self.folder / COPYING).is_file())
 
     @property
     def identity(self) -> dict[str, Any] | None:
         """What the stored stage was made from, or None if it was never begun."""
-        path = self.folder / "stage.json"
-        return read_stored(path)["identity"] if path.exists() else None
+        try:
+            return read_stored(self.folder / "stage.json")["identity"]
+        except ArtifactError:
+            if (self.folder / "stage.json").is_file():
+                raise
+            return None
 
     def begin(self, identity: dict[str, Any], num_shards: int | None, shard_size: int | None = None) -> None:
         """Fix what the stage is. Beginning again with the same identity resumes it.
@@ -87,6 +103,8 @@ class Artifact:
         """
         stored = self.identity
         if stored is None:
+            if isinstance(self.folder, Bucket):
+                delete(self.folder)  # what a killed move, or a worker that outlived its run, has left
             with writing(self.shards.folder):
                 self.shards.folder.mkdir(parents=True, exist_ok=True)
             sized = {} if shard_size is None else {"shard_size": shard_size}
@@ -116,6 +134,12 @@ class Artifact:
             f"Give the run a new name (--set name=...), or redo this stage and what depends on it "
             f"with --force-stage {self.name}.{self._other_way()}"
         )
+
+    def check_still(self, identity: dict[str, Any]) -> None:
+        """Refuse a worker that has outlived its run: another one may have set the stage aside, or begun it anew."""
+        if self.identity != identity:
+            self.check(identity)
+            raise ArtifactError(f"{self.folder} was set aside while this worker computed a shard of it.")
 
     def _other_way(self) -> str:
         """How to try another setting without losing this run or its samples, where only what follows them changed."""
@@ -154,36 +178,38 @@ class Artifact:
         (self.folder / "manifest.json").unlink(missing_ok=True)
         self.shards.forget(indices)
 
-    def commit(self, started: float, seconds: float, extra: dict[str, Any] | None = None) -> Manifest:
+    def commit(
+        self, started: float, seconds: float, extra: dict[str, Any] | None = None, tally: Tally | None = None
+    ) -> Manifest:
         """Write the failures and the manifest; the stage is then finished.
 
         Args:
             started: Unix time.
             seconds: wall time of the stage.
             extra: JSON values of the stage's own.
+            tally: of the markers that were read already.
         """
-        num_shards = self.num_shards
-        totals: Counter[str] = Counter()
-        kept = set()
+        num_shards, tally = self.num_shards, tally or Tally()
+        for index, marker in self.shards.markers([i for i in range(num_shards) if i not in tally.files]):
+            tally.add(index, marker)
         log = self.folder / "failures.jsonl"
-        # Never in place: the file may be another run's too (see `reuse`).
-        with replacing(log) as pending, open(pending, "w", encoding="utf-8") as sink:
-            for marker in map(self.shards.marker, range(num_shards)):
-                kept.add(marker.file)
-                totals.update(rows=marker.rows, tokens=marker.tokens, failed=len(marker.failures))
-                sink.writelines(json.dumps(asdict(f), ensure_ascii=False) + "\n" for f in marker.failures)
-        if not totals["failed"]:
-            log.unlink()
-        self.shards.clear_strays(kept)
+        if tally.failed:
+            # Never in place: the file may be another run's too (see `reuse`).
+            with replacing(log) as pending, open(pending, "w", encoding="utf-8") as sink:
+                for _, marker in self.shards.markers(sorted(tally.failed)):
+                    sink.writelines(json.dumps(asdict(f), ensure_ascii=False) + "\n" for f in marker.failures)
+        else:
+            log.unlink(missing_ok=True)
+        self.shards.clear_strays(set(tally.files.values()))
         identity = self.identity or {}
         manifest = Manifest(
             name=self.name,
             fingerprint=fingerprint(identity),
             identity=identity,
             num_shards=num_shards,
-            num_rows=totals["rows"],
-            num_failed=totals["failed"],
-            num_tokens=totals["tokens"],
+            num_rows=tally.rows,
+            num_failed=sum(tally.failed.values()),
+            num_tokens=tally.tokens,
             started=started,
             seconds=seconds,
             extra=extra or {},
@@ -198,7 +224,7 @@ class Artifact:
             ArtifactError: not committed, or written by a version with another format.
         """
         path = self.folder / "manifest.json"
-        if not path.exists():
+        if not path.is_file():
             raise ArtifactError(f"Stage {self.folder} is not finished; run it first.")
         data = read_stored(path)
         try:
@@ -213,7 +239,7 @@ class Artifact:
         if self.folder.exists():
             bin_folder = self.folder.parent / ".replaced"
             bin_folder.mkdir(exist_ok=True)
-            shutil.move(self.folder, bin_folder / f"{self.folder.name}-{secrets.token_hex(4)}")
+            move(self.folder, bin_folder / f"{self.folder.name}-{secrets.token_hex(4)}", WHOLE_BY)
 
 
 @dataclass(frozen=True)
@@ -233,7 +259,7 @@ class Manifest:
     format: int = FORMAT.number
 
 
-def read_stored(path: Path) -> dict[str, Any]:
+def read_stored(path: Place) -> dict[str, Any]:
     """`stage.json` or `manifest.json`, in today's format.
 
     Raises:
@@ -246,7 +272,7 @@ def read_stored(path: Path) -> dict[str, Any]:
     return FORMAT.upgraded(data, path)
 
 
-def remedy(run: Path) -> str:
+def remedy(run: Place) -> str:
     """What to do about damage in a run's folder."""
     return (
         f"`rayflow verify {run} --repair` takes back what is damaged and what was made from it; the next run computes "
@@ -298,6 +324,49 @@ class Marker:
     sha256: str = ""
 
 
+@dataclass
+class Tally:
+    """What a stage's markers add up to, so that each is read once.
+
+    Attributes:
+        files: the data file of each shard that is counted.
+        failed: the number of failures of each shard that has any.
+        finished: Unix time of the last commit.
+    """
+
+    files: dict[int, str] = field(default_factory=dict)
+    failed: dict[int, int] = field(default_factory=dict)
+    rows: int = 0
+    tokens: int = 0
+    finished: float = 0.0
+
+    def add(self, index: int, marker: Marker) -> None:
+        """Count one more shard."""
+        self.files[index] = marker.file
+        if marker.failures:
+            self.failed[index] = len(marker.failures)
+        self.rows += marker.rows
+        self.tokens += marker.tokens
+        self.finished = max(self.finished, marker.finished)
+
+
+def each_shard(sources: Sequence[Artifact]) -> Iterator[int]:
+    """Indices for a loop that reads all shards of these stages: from a bucket the next ones are fetched meanwhile."""
+    indices = range(sources[-1].num_shards)
+    if isinstance(sources[-1].folder, Path):
+        yield from indices
+        return
+    shards = [source.shards for source in sources]
+    try:
+        for index, found in enumerate(ahead(lambda i: [each.fetch(i) for each in shards], indices, 16)):
+            for each, fetched in zip(shards, found, strict=True):
+                each.at_hand = {index: fetched}
+            yield index
+    finally:
+        for each in shards:
+            each.at_hand = {}
+
+
 class Shards:
     """The folder of a stage's shards. How many there will be is the stage's affair.
 
@@ -305,19 +374,17 @@ class Shards:
         folder: inside the stage's, which is inside the run's.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = Path(folder)
+    def __init__(self, folder: Place) -> None:
+        self.folder = as_place(folder)
+        self.at_hand: dict[int, tuple[Marker, bytes | None]] = {}  # see `each_shard`
 
     def committed(self) -> set[int]:
         """Indices of the shards that are done."""
-        if not self.folder.is_dir():
-            return set()
-        with os.scandir(self.folder) as entries:
-            return {int(e.name[:-5]) for e in entries if e.name.endswith(".json")}
+        return {int(name[:-5]) for name in names_in(self.folder) if name.endswith(".json")}
 
     def has(self, index: int) -> bool:
         """Whether one shard is done, without listing the others."""
-        return self._marker(index).exists()
+        return self._marker(index).is_file()
 
     def write(
         self,
@@ -327,38 +394,38 @@ class Shards:
         failures: Sequence[Failure] = (),
         seconds: float = 0.0,
         tokens: int = 0,
+        check: Callable[[], None] = lambda: None,
     ) -> None:
         """Commit one shard; if another writer was first, its version stands and this one is dropped.
+
+        `check` is called between the data and the marker, and may raise to keep the shard from being committed.
 
         Raises:
             ArtifactError: the storage has no room, or refuses; nothing of the shard is left there.
         """
         data = self.folder / f"{index:05d}-{secrets.token_hex(4)}.parquet"
-        pending = data.with_suffix(".tmp")
         buffer = _to_parquet(table)
         digest = hashlib.sha256(buffer).hexdigest()
         marker = Marker(
             data.name, table.num_rows, tuple(failures), seconds, tokens, time.time(), buffer.size, digest
         )
         with writing(data), contextlib.ExitStack() as undo:
-            undo.callback(data.unlink, missing_ok=True)
-            undo.callback(pending.unlink, missing_ok=True)
-            with open(data, "wb") as sink:
-                sink.write(buffer)
-                sink.flush()
-                os.fsync(sink.fileno())
-            with open(pending, "w", encoding="utf-8") as sink:
-                json.dump(asdict(marker), sink, ensure_ascii=False)
-                sink.flush()
-                os.fsync(sink.fileno())  # a marker that is there is whole, also after a machine was cut off
-            try:
-                os.link(pending, self._marker(index))  # fails if the marker exists: the first writer wins
-            except FileExistsError:
-                # 2: it was this one, and a network file system lost its answer
-                if pending.stat().st_nlink == 1:
-                    return
+            # In a bucket a marker whose request has failed may be there all the same: its data must stay.
+            if isinstance(data, Path):
+                undo.callback(self._drop_unless_committed, index, data)
+            write_new(data, buffer.to_pybytes())
+            check()
+            if not create(self._marker(index), json.dumps(asdict(marker), ensure_ascii=False).encode()):
+                data.unlink(missing_ok=True)
             undo.pop_all()
-            pending.unlink(missing_ok=True)
+
+    def _drop_unless_committed(self, index: int, data: Path) -> None:
+        if not self.has(index):
+            data.unlink(missing_ok=True)
+
+    def markers(self, indices: Iterable[int]) -> Iterator[tuple[int, Marker]]:
+        """These committed shards with their markers, in order."""
+        return ahead(lambda index: (index, self.marker(index)), indices, width_of(self.folder))
 
     def marker(self, index: int) -> Marker:
         """The marker of a committed shard.
@@ -383,20 +450,33 @@ class Shards:
         Raises:
             ArtifactError: the shard is not committed, or its file is missing or damaged.
         """
+        marker, content = self.at_hand.get(index) or self.fetch(index)
+        with (
+            self._reading(marker) as path,
+            path.open("rb") if content is None else pa.BufferReader(content) as source,
+            pq.ParquetFile(source, page_checksum_verification=True) as file,
+        ):
+            names = [n for n in file.schema_arrow.names if columns is None or n in columns]
+            return file.read(columns=names, use_threads=False)
+
+    def fetch(self, index: int) -> tuple[Marker, bytes | None]:
+        """A shard's marker and checked content; no content of one that is too large to be read whole."""
         marker = self.marker(index)
+        with self._reading(marker) as path:
+            return marker, _checked(path, marker) if marker.size <= HASHED_BYTES else None
+
+    @contextlib.contextmanager
+    def _reading(self, marker: Marker) -> Iterator[Place]:
         path = self.folder / marker.file
         try:
-            source = _checked(path, marker) if marker.size <= HASHED_BYTES else path
-            with pq.ParquetFile(source, page_checksum_verification=True) as file:
-                names = [n for n in file.schema_arrow.names if columns is None or n in columns]
-                return file.read(columns=names)
+            yield path
         except (OSError, pa.ArrowException) as error:
             raise ArtifactError(f"Shard {path} is missing or damaged ({error}). {self._remedy()}") from error
 
     def failures(self) -> Iterator[Failure]:
         """The failed rows of the shards that are committed."""
-        for index in sorted(self.committed()):
-            yield from self.marker(index).failures
+        for _, marker in self.markers(sorted(self.committed())):
+            yield from marker.failures
 
     def damage(self, index: int) -> str:
         """What is wrong with a committed shard, by its whole content, and with which file; "" where nothing is."""
@@ -430,7 +510,7 @@ class Shards:
             if stray.suffix != ".json" and stray.name not in kept:
                 stray.unlink(missing_ok=True)
 
-    def _marker(self, index: int) -> Path:
+    def _marker(self, index: int) -> Place:
         return self.folder / f"{index:05d}.json"
 
     def _remedy(self) -> str:
@@ -444,7 +524,7 @@ def _to_parquet(table: pa.Table) -> pa.Buffer:
     return sink.getvalue()
 
 
-def _checked(path: Path, marker: Marker) -> pa.BufferReader:
+def _checked(path: Place, marker: Marker) -> bytes:
     """A shard's content, held against what was noted at its commit.
 
     Raises:
@@ -455,7 +535,7 @@ def _checked(path: Path, marker: Marker) -> pa.BufferReader:
         raise OSError(f"{len(content)} bytes, where {marker.size} were committed")
     if marker.sha256 and hashlib.sha256(content).hexdigest() != marker.sha256:
         raise OSError("its SHA-256 is not the committed one")
-    return pa.BufferReader(content)
+    return content
 
 
 class Amended(Artifact):
@@ -466,7 +546,7 @@ class Amended(Artifact):
         by: the stages whose rows take the place of this one's, in order; each holds some of its prompts.
     """
 
-    def __init__(self, folder: Path, by: tuple[Artifact, ...]) -> None:
+    def __init__(self, folder: Place, by: tuple[Artifact, ...]) -> None:
         super().__init__(folder)
         self.shards = AmendedShards(self.shards.folder, tuple(artifact.shards for artifact in by))
 
@@ -474,7 +554,7 @@ class Amended(Artifact):
 class AmendedShards(Shards):
     """The shards of an `Amended`."""
 
-    def __init__(self, folder: Path, by: tuple[Shards, ...]) -> None:
+    def __init__(self, folder: Place, by: tuple[Shards, ...]) -> None:
         super().__init__(folder)
         self._by = by
 

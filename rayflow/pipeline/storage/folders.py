@@ -7,7 +7,6 @@ import re
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
 
 from rich.console import Console
@@ -16,41 +15,44 @@ from rayflow import __version__
 from rayflow.config import Config, JobConfig, as_override, load_config, override
 from rayflow.config.job_kinds import RUN, JobKind
 from rayflow.config.load import kind_of_file, read_settings
+from rayflow.core.bucket import Bucket
 from rayflow.core.compatibility import former_defaults
-from rayflow.core.files import read_json, write_json, writing
+from rayflow.core.files import read_json, replacing, write_json, writing
+from rayflow.core.place import Place, as_place
 from rayflow.core.words import verbatim
 from rayflow.errors import ArtifactError
+from rayflow.pipeline.storage.bucket_lock import PROBE, bucket_lock
 from rayflow.pipeline.storage.lock import folder_lock
 
 _INSIDE = re.compile(
     r"(?<=[^/])/(round-\d+|rows/[^/]+/seed-[^/]+|gold/[^/]+/candidates|trained/version-\d+|attempts/[^/]+/run)$"
 )
 """The runs that rounds, studies and refreshes make in their own folders."""
-_OF_STUDY = ("preferences", "proxy", "shared")
+_OF_STUDY = re.compile(r"preferences|proxy(-\w+)?|shared")
 """Those right in a study's folder, whose names any run may have."""
 
 
-def run_name(root: Path) -> str:
+def run_name(root: Place) -> str:
     """What tells a run from all others: its folder's path from that of the job that it is a part of, if it is of any.
 
     "NAME", "NAME/round-2", "STUDY/rows/ROW/seed-1". Names of runs have no slash, so below one folder of
     runs no two are the same.
     """
     top = root.absolute()
-    while found := _INSIDE.search(top.as_posix()):
-        top = Path(top.as_posix()[: found.start()])
-    if top.name in _OF_STUDY and (top.parent / "config.yaml").exists():
+    while found := _INSIDE.search(str(top)):
+        top = as_place(str(top)[: found.start()])
+    if _OF_STUDY.fullmatch(top.name) and (top.parent / "config.yaml").exists():
         top = top.parent
-    return root.absolute().relative_to(top.parent).as_posix()
+    return str(root.absolute()).removeprefix(str(top.parent)).lstrip("/")
 
 
-def job_of(folder: Path) -> JobKind:
+def job_of(folder: Place) -> JobKind:
     """The kind of job whose folder this is; a run, where nothing says otherwise."""
     path = folder / "config.yaml"
     return kind_of_file(path) if path.exists() else RUN
 
 
-def stored_config(folder: Path, schema: type[Config], overrides: Sequence[str] = ()) -> Config:
+def stored_config(folder: Place, schema: type[Config], overrides: Sequence[str] = ()) -> Config:
     """The configuration in a job's folder, wherever the folder lies now.
 
     Args:
@@ -71,7 +73,7 @@ def stored_config(folder: Path, schema: type[Config], overrides: Sequence[str] =
     return load_config(path, [*place, *overrides], schema, stored=True)
 
 
-def keep_defaults(config: Config, console: Console, begun: Path | None = None) -> Config:
+def keep_defaults(config: Config, console: Console, begun: Place | None = None) -> Config:
     """A configuration that goes on with its folder: what it leaves open stays as it was, where a default has changed.
 
     Args:
@@ -84,14 +86,14 @@ def keep_defaults(config: Config, console: Console, begun: Path | None = None) -
     return override(config, kept) if kept else config
 
 
-def begun_configs(root: Path) -> list[Path]:
+def begun_configs(root: Place) -> list[Place]:
     """The stored configuration of a job's folder, or of each round that was begun; none of a new one."""
     if (own := root / "config.yaml").exists():
         return [own]
     return sorted(root.glob("round-*/config.yaml"), key=lambda path: int(path.parent.name[6:]))
 
 
-def kept_defaults(config: JobConfig, begun: Path, console: Console) -> dict[str, Any]:
+def kept_defaults(config: JobConfig, begun: Place, console: Console) -> dict[str, Any]:
     """Those settings, by dotted path; `begun` is the stored configuration."""
     kept = former_defaults(config, read_settings(begun))
     for key, value in kept.items():
@@ -103,7 +105,7 @@ def kept_defaults(config: JobConfig, begun: Path, console: Console) -> dict[str,
     return kept
 
 
-def no_job(folder: Path) -> ArtifactError:
+def no_job(folder: Place) -> ArtifactError:
     """What to say of a path that is not a job's folder."""
     if not folder.exists():
         siblings = [path.parent.name for path in folder.parent.glob("*/config.yaml")]
@@ -121,7 +123,7 @@ def no_job(folder: Path) -> ArtifactError:
     return ArtifactError(f"{folder} is not a run's folder: it has no config.yaml.")
 
 
-def config_of(given: Path, overrides: Sequence[str], schema: type[Config]) -> Config:
+def config_of(given: Place, overrides: Sequence[str], schema: type[Config]) -> Config:
     """The configuration in a YAML file, or the one that a job's folder was made from, to go on with it.
 
     Raises:
@@ -133,7 +135,7 @@ def config_of(given: Path, overrides: Sequence[str], schema: type[Config]) -> Co
     return load_config(given, list(overrides), schema)
 
 
-def last_round(folder: Path) -> Path:
+def last_round(folder: Place) -> Place:
     """The folder itself, or of a run in rounds the last round's.
 
     Raises:
@@ -143,22 +145,19 @@ def last_round(folder: Path) -> Path:
     return begun[-1].parent if begun else folder
 
 
-def _is_just_begun(root: Path) -> bool:
+def _is_just_begun(root: Place) -> bool:
     """Whether a folder holds no more than what is there before `run.json`, by which a run is known."""
-    return all(path.name == ".lock" or path.name.startswith(".run.json.") for path in root.iterdir())
+    return all(path.name == ".lock" or path.name.startswith((".run.json.", PROBE)) for path in root.iterdir())
 
 
 def store_config(config: JobConfig) -> None:
     """Beside the stages that it made, whole or as it was."""
-    path = config.root / "config.yaml"
-    partial = path.with_name(".config.yaml.part")
-    with writing(path):
-        partial.write_text(config.to_yaml(), encoding="utf-8")
-        partial.replace(path)
+    with replacing(config.root / "config.yaml") as pending:
+        pending.write_text(config.to_yaml(), encoding="utf-8")
 
 
 @contextmanager
-def open_run(config: JobConfig) -> Iterator[Path]:
+def open_run(config: JobConfig) -> Iterator[Place]:
     """The run's folder, locked for this process.
 
     Raises:
@@ -173,7 +172,7 @@ def open_run(config: JobConfig) -> Iterator[Path]:
         )
     with writing(root):
         root.mkdir(parents=True, exist_ok=True)
-    with folder_lock(root):
+    with bucket_lock(root) if isinstance(root, Bucket) else folder_lock(root):
         if not marker.exists():
             write_json(marker, {"name": config.name, "created": time.time(), "version": __version__})
         read_json(marker)

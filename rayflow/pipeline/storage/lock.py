@@ -23,6 +23,7 @@ from typing import IO, Any
 
 from rayflow.core.files import writing
 from rayflow.core.periodic import every
+from rayflow.core.place import Place
 from rayflow.core.processes import boot_id, is_gone, this_process
 from rayflow.errors import ArtifactError, LockedError
 
@@ -50,12 +51,7 @@ def folder_lock(folder: Path, beat_s: float = BEAT_S) -> Iterator[None]:
     with file:
         _take(file, folder)
         taken_over = not is_new and _watch_other_machine(path, folder, beat_s)
-        record = {
-            **this_process(),
-            "machine": _machine(),
-            "user": _user(),
-            "since": time.time(),
-        }
+        record = own_record()
         _write(file, record | {"beat": 0})
         if taken_over:
             _watch_another_heir(path, folder, record | {"beat": 0}, beat_s)
@@ -71,6 +67,11 @@ def folder_lock(folder: Path, beat_s: float = BEAT_S) -> Iterator[None]:
         finally:
             with contextlib.suppress(OSError):
                 _write(file, {"released": time.time()})
+
+
+def own_record() -> dict[str, Any]:
+    """Who holds a lock that this process takes now."""
+    return {**this_process(), "machine": _machine(), "user": _user(), "since": time.time()}
 
 
 def _open(path: Path) -> tuple[IO[bytes], bool]:
@@ -89,9 +90,9 @@ def _take(file: IO[bytes], folder: Path) -> None:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             return
         except BlockingIOError:
-            owner = _owner(_read(Path(file.name)))
+            owner = owner_in(_read(Path(file.name)))
             if not is_gone(owner) or time.monotonic() > until:
-                raise _busy(folder, owner) from None
+                raise busy(folder, owner) from None
         except OSError as error:
             raise ArtifactError(
                 f"{folder} cannot be locked ({error.strerror}). Its storage does not know file locks: put runs_dir "
@@ -107,21 +108,21 @@ def _watch_other_machine(path: Path, folder: Path, beat_s: float) -> bool:
         Whether the record is that of an owner elsewhere who seems to be dead.
     """
     before = _read(path)
-    if "released" in _owner(before) or _owner(before).get("machine") == _machine():
+    if "released" in owner_in(before) or owner_in(before).get("machine") == _machine():
         return False  # in order, or by a process of this machine that the kernel knows to be gone
     # An empty one may be another machine's that has just been made.
     time.sleep(3 * beat_s)
     now = _read(path)
     if now != before:
-        raise _busy(folder, _owner(now) or _owner(before))
+        raise busy(folder, owner_in(now) or owner_in(before))
     return True
 
 
 def _watch_another_heir(path: Path, folder: Path, ours: dict[str, Any], beat_s: float) -> None:
     """Refuse a folder that another machine has taken over in the same moment: of two, the later writer has it."""
     time.sleep(beat_s)
-    if (owner := _owner(_read(path))) != ours:
-        raise _busy(folder, owner)
+    if (owner := owner_in(_read(path))) != ours:
+        raise busy(folder, owner)
 
 
 def _write(file: IO[bytes], record: dict[str, Any]) -> None:
@@ -137,7 +138,7 @@ def _read(path: Path) -> str:
         return ""
 
 
-def _owner(text: str) -> dict[str, Any]:
+def owner_in(text: str) -> dict[str, Any]:
     """What a record says; nothing where it is being written just now."""
     try:
         found = json.loads(text)
@@ -146,7 +147,8 @@ def _owner(text: str) -> dict[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def _busy(folder: Path, owner: dict[str, Any]) -> LockedError:
+def busy(folder: Place, owner: dict[str, Any]) -> LockedError:
+    """What a process is told that finds this record."""
     who = ""
     if owner:
         since = datetime.fromtimestamp(float(owner.get("since", 0)), tz=UTC)

@@ -15,16 +15,16 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn
 
-from rayflow.core.files import read_json
+from rayflow.core.files import read_json, replacing
 from rayflow.core.periodic import every
+from rayflow.core.place import Place, poll_seconds
 from rayflow.core.words import clock
-from rayflow.errors import ArtifactError, StageError
-from rayflow.pipeline.storage.artifact import Artifact
+from rayflow.errors import AWAY, ArtifactError, RayflowError, StageError
+from rayflow.pipeline.storage.artifact import Artifact, Tally
 from rayflow.sources.read import DROPPED
 
 POLL_SECONDS = 0.5
@@ -48,9 +48,7 @@ class StageCount:
     artifact: Artifact
     total: int
     abreast: float = 0.0
-    seen: set[int] = field(default_factory=set)
-    rows: int = 0
-    tokens: int = 0
+    tally: Tally = field(default_factory=Tally)
     longest: float = 0.0
     reasons: Counter[str] = field(default_factory=Counter)
     example: str = ""
@@ -60,16 +58,14 @@ class StageCount:
         """Of a stage whose every shard is written."""
         count = cls(artifact, 0)
         count.refresh()
-        count.total = count.rows + sum(count.reasons.values())
+        count.total = count.tally.rows + sum(count.reasons.values())
         return count
 
     def refresh(self) -> None:
         """Count the shards that were committed since the last call."""
-        for index in self.artifact.shards.committed() - self.seen:
-            marker = self.artifact.shards.marker(index)
-            self.seen.add(index)
-            self.rows += marker.rows
-            self.tokens += marker.tokens
+        shards = self.artifact.shards
+        for index, marker in shards.markers(sorted(shards.committed() - self.tally.files.keys())):
+            self.tally.add(index, marker)
             self.longest = max(self.longest, marker.seconds)
             for failure in marker.failures:
                 self.reasons[failure.reason] += 1
@@ -79,7 +75,7 @@ class StageCount:
     @property
     def done(self) -> int:
         """Rows that the stage has finished with, one way or the other."""
-        return self.rows + self.failed
+        return self.tally.rows + self.failed
 
     @property
     def failed(self) -> int:
@@ -117,7 +113,7 @@ class ProgressMonitor:
         for count in counts:
             count.refresh()
             count.longest = 0.0  # how long an earlier call's shards took says nothing of this one's
-        self._paces = [Pace(count.done, count.tokens, count.abreast) for count in counts]
+        self._paces = [Pace(count.done, count.tally.tokens, count.abreast) for count in counts]
         self._bars = _bars(console)
         self._tasks: list[TaskID] = [
             self._bars.add_task(count.artifact.name, total=count.total, told="") for count in counts
@@ -128,8 +124,8 @@ class ProgressMonitor:
     def running(self) -> Iterator[None]:
         """Show progress until the block ends."""
         # Listing very many shards may take a while, and storage may come back: the brake must not end with one miss.
-        away = (OSError, ArtifactError)
-        with self._bars, every(POLL_SECONDS, self.refresh, "progress", rest=20, at_end=True, forgive=away):
+        poll = poll_seconds(self._counts[0].artifact.folder, POLL_SECONDS)
+        with self._bars, every(poll, self.refresh, "progress", rest=20, at_end=True, forgive=AWAY):
             yield
 
     def check(self, max_failed_fraction: float) -> None:
@@ -146,7 +142,7 @@ class ProgressMonitor:
         with self._lock:
             for count, task, pace in zip(self._counts, self._tasks, self._paces, strict=True):
                 count.refresh()
-                pace.note(count.done, count.tokens, count.longest)
+                pace.note(count.done, count.tally.tokens, count.longest)
                 self._bars.update(task, completed=count.done, told=self._told(count, pace))
             if not self._console.is_terminal and time.monotonic() - self._last_line > LINE_SECONDS:
                 self._last_line = time.monotonic()
@@ -275,7 +271,7 @@ def _now(given: float | None) -> float:
 
 
 @contextlib.contextmanager
-def stopwatch(path: Path, beat_s: float = BEAT_S) -> Iterator[Callable[[], float]]:
+def stopwatch(path: Place, beat_s: float = BEAT_S) -> Iterator[Callable[[], float]]:
     """Count the block's seconds onto those of the calls before it, which `path` tells.
 
     Args:
@@ -290,19 +286,18 @@ def stopwatch(path: Path, beat_s: float = BEAT_S) -> Iterator[Callable[[], float
     def spent() -> float:
         return earlier + time.monotonic() - begin
 
-    with every(beat_s, lambda: _note(path, spent()), "stopwatch", at_end=True):
+    with every(poll_seconds(path, beat_s), lambda: _note(path, spent()), "stopwatch", at_end=True):
         yield spent
 
 
-def _earlier(path: Path) -> float:
+def _earlier(path: Place) -> float:
     try:
         return float(read_json(path)["seconds"])
     except (ArtifactError, KeyError, TypeError, ValueError):
         return 0.0  # no call before this one, or a file that nobody but us should have touched
 
 
-def _note(path: Path, seconds: float) -> None:
-    partial = path.with_name(f".{path.name}.part")
-    with contextlib.suppress(OSError):  # a full disk must not end work that only says how long it has taken
-        partial.write_text(json.dumps({"seconds": seconds}), encoding="utf-8")
-        partial.replace(path)
+def _note(path: Place, seconds: float) -> None:
+    # A full disk must not end work that only says how long it has taken.
+    with contextlib.suppress(RayflowError), replacing(path) as pending:
+        pending.write_text(json.dumps({"seconds": seconds}), encoding="utf-8")

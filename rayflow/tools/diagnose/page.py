@@ -10,7 +10,6 @@ import shlex
 from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from datetime import datetime
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
@@ -18,6 +17,7 @@ from rich.table import Table
 
 from rayflow import __version__
 from rayflow.core import words
+from rayflow.core.place import Place
 from rayflow.report import plane
 from rayflow.report.charts import Figure, Frame, percents, plain
 from rayflow.report.page import SCHEMA_VERSION, Card, render_template, strict, write_page
@@ -57,7 +57,7 @@ class Subject:
     folder: str = "RUN"
 
 
-def write_diagnosis(found: Diagnosis, subject: Subject, folder: Path) -> Path:
+def write_diagnosis(found: Diagnosis, subject: Subject, folder: Place) -> Place:
     """Write `diagnose.html` and `diagnose.json`, each whole or not at all; returns the page's path."""
     return write_page(folder, page(found, subject), content(found, subject), (PAGE, NUMBERS))
 

@@ -12,6 +12,7 @@ import numpy as np
 from rich.console import Console
 
 from rayflow.core.options import KindOptions, build
+from rayflow.core.place import Place
 from rayflow.core.rows import Lengths, Scores
 from rayflow.core.seeds import derive, rng
 from rayflow.core.words import verbatim
@@ -35,12 +36,12 @@ MAX_SAMPLED = 2_000
 
 
 def diagnose(
-    folder: Path,
+    folder: Place,
     console: Console,
     betas: Sequence[float] = (),
     num_accepted: int | None = None,
     kl_budget: float | None = None,
-    output: Path | None = None,
+    output: Place | None = None,
 ) -> None:
     """Estimate from stored scores what each beta would select, print it, and write a page and its numbers.
 

@@ -9,12 +9,12 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from rayflow.core.files import read_json
+from rayflow.core.place import Place, local
 from rayflow.core.text_encoding import read_text
 from rayflow.errors import ArtifactError, DataError
 from rayflow.sources.formats import values_of
@@ -52,7 +52,7 @@ class Said:
     best: Any
 
 
-def import_human(folder: Path, files: Sequence[Path]) -> tuple[HumanResult, Path]:
+def import_human(folder: Place, files: Sequence[Place]) -> tuple[HumanResult, Place]:
     """Aggregate answers and write the report beside the key.
 
     Args:
@@ -96,7 +96,7 @@ def import_human(folder: Path, files: Sequence[Path]) -> tuple[HumanResult, Path
     return result, write_human_report(result, facts, folder)
 
 
-def _read(path: Path, key: dict[str, Any]) -> list[Said]:
+def _read(path: Place, key: dict[str, Any]) -> list[Said]:
     if not path.exists():
         raise DataError(f"{path} does not exist. Name the files that the raters sent back, .json or .csv.")
     try:
@@ -105,7 +105,7 @@ def _read(path: Path, key: dict[str, Any]) -> list[Said]:
         raise DataError(f"{path} cannot be read as answers: {error}") from error
 
 
-def _of_page(path: Path, text: str, key: dict[str, Any]) -> list[Said]:
+def _of_page(path: Place, text: str, key: dict[str, Any]) -> list[Said]:
     data = json.loads(text)
     if not isinstance(data, dict) or not isinstance(data.get("answers"), list):
         raise DataError(f"{path} is not a file that the rating page saved: it has no 'answers'.")
@@ -122,9 +122,9 @@ def _of_page(path: Path, text: str, key: dict[str, Any]) -> list[Said]:
         raise DataError(f"{path} is not a file that the rating page saved: {error!r}.") from error
 
 
-def _of_table(path: Path, key: dict[str, Any]) -> list[Said]:
+def _of_table(path: Place, key: dict[str, Any]) -> list[Said]:
     """Also as Mechanical Turk names its columns: `Input.task_id`, `Answer.quality_a`, `WorkerId`."""
-    rows = [row for _, row in values_of(path)]
+    rows = [row for _, row in values_of(local(path))]
     names = {_plain(name): name for row in rows[:1] for name in row}
     letters = [letter.lower() for letter in LETTERS[: len(key["systems"])]]
     rater = next((names[name] for name in _RATER if name in names), None)
@@ -194,7 +194,7 @@ def _best(value: Any, order: list[int], where: str) -> int:
     return order[letters.index(word)]
 
 
-def _write_ratings(path: Path, ratings: Sequence[Rating]) -> None:
+def _write_ratings(path: Place, ratings: Sequence[Rating]) -> None:
     """The ratings with the systems in the key's order, for one's own statistics; null where not given."""
     lines = []
     for each in ratings:

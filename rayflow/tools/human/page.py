@@ -7,7 +7,6 @@ import hashlib
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rich.console import Console
@@ -15,6 +14,7 @@ from rich.table import Table
 
 from rayflow import __version__
 from rayflow.core import words
+from rayflow.core.place import Place
 from rayflow.core.stats import excludes_half
 from rayflow.report.page import TEMPLATES, Card, render_template, strict, write_page
 from rayflow.report.win_rate import FEW_PROMPTS
@@ -70,7 +70,7 @@ def rating_page(tasks: Sequence[Task], export: str, instructions: str = INSTRUCT
     )
 
 
-def write_human_report(result: HumanResult, facts: Mapping[str, Any], folder: Path) -> Path:
+def write_human_report(result: HumanResult, facts: Mapping[str, Any], folder: Place) -> Place:
     """Write `report.html` and `summary.json`; returns the page's path.
 
     Args:

@@ -15,11 +15,11 @@ import json
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 from rayflow.core.files import write_json
 from rayflow.core.formats import Format
+from rayflow.core.place import Place
 from rayflow.core.rows import Answers
 from rayflow.core.seeds import derive, rng
 from rayflow.errors import ArtifactError, ConfigError, DataError
@@ -44,7 +44,7 @@ class System:
     responses: dict[str, str]
 
 
-def export_human(folders: Sequence[Path], num: int, output: Path, instructions: str, seed: int) -> int:
+def export_human(folders: Sequence[Place], num: int, output: Place, instructions: str, seed: int) -> int:
     """Write the rating page, the table and the key.
 
     Args:
@@ -95,7 +95,7 @@ def export_human(folders: Sequence[Path], num: int, output: Path, instructions: 
     return len(tasks)
 
 
-def _systems(folders: Sequence[Path]) -> tuple[dict[str, str], list[System]]:
+def _systems(folders: Sequence[Place]) -> tuple[dict[str, str], list[System]]:
     """Every prompt's text by its id, and the systems, a baseline first."""
     prompts: dict[str, str] = {}
     systems: list[System] = []

@@ -1,0 +1,179 @@
+"""Who this process is to a cloud's storage: from the environment, or from the files of the cloud's own tools.
+
+obstore and deltalake ask the machine's metadata address whenever they find no credentials. On a laptop that is a long
+wait, and on a shared machine somebody else's identity. So neither is started without credentials, unless `INSTANCE`
+asks for the machine's own.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+from rayflow.errors import ConfigError, MissingPackageError
+
+INSTANCE = "RAYFLOW_INSTANCE_CREDENTIALS"
+_ELSE = (
+    f"For the machine's own identity set {INSTANCE}=1. Every machine of a cluster needs them: `rayflow submit --env "
+    "NAME` sends a variable along."
+)
+
+
+@dataclass(frozen=True)
+class Access:
+    """What a client of one cloud is made with.
+
+    Attributes:
+        settings: by the names that obstore and deltalake share.
+        renewed: botocore's credentials, which may expire; None where the settings are all that is needed.
+    """
+
+    settings: dict[str, str] = field(repr=False)
+    renewed: Any = field(default=None, repr=False)
+
+    @property
+    def is_plain_http(self) -> bool:
+        """Whether the user has named a server without TLS, which clients refuse unless they are told."""
+        return any(self.settings.get(key, "").startswith("http://") for key in ("endpoint", "base_url"))
+
+    def keys(self) -> dict[str, Any]:
+        """The keys of `renewed` as they are now, as obstore asks for them."""
+        now = self.renewed.get_frozen_credentials()
+        return {
+            "access_key_id": now.access_key,
+            "secret_access_key": now.secret_key,
+            "token": now.token,
+            "expires_at": datetime.now(UTC)
+            + timedelta(minutes=10),  # botocore's are good for at least so long
+        }
+
+    def storage_options(self) -> dict[str, str]:
+        """The same for deltalake, which takes texts alone."""
+        found = self.settings | ({"allow_http": "true"} if self.is_plain_http else {})
+        if self.renewed is not None:
+            found |= {name: value for name, value in self.keys().items() if isinstance(value, str)}
+        return found
+
+
+def access_to(scheme: str) -> Access:
+    """The access to "s3", "gs" or "az".
+
+    Raises:
+        ConfigError: there are no credentials; it says where they are looked for.
+    """
+    return {"s3": _amazon, "gs": _google, "az": _azure}[scheme]()
+
+
+def _variables(**names: str) -> dict[str, str]:
+    """For each setting the first of its variables, separated by spaces, that is set."""
+    found = {key: next(filter(None, map(os.environ.get, each.split())), "") for key, each in names.items()}
+    return {key: value for key, value in found.items() if value}
+
+
+def _is_on(name: str) -> bool:
+    return os.environ.get(name, "").lower() in ("1", "true", "yes", "on")
+
+
+def _amazon() -> Access:
+    where = _variables(
+        endpoint="AWS_ENDPOINT_URL_S3 AWS_ENDPOINT_URL AWS_ENDPOINT", region="AWS_REGION AWS_DEFAULT_REGION"
+    )
+    keys = _variables(
+        access_key_id="AWS_ACCESS_KEY_ID",
+        secret_access_key="AWS_SECRET_ACCESS_KEY",
+        token="AWS_SESSION_TOKEN",
+    )
+    usual = {"region": "us-east-1"}  # without any, deltalake asks the metadata address for it
+    if _is_on("AWS_SKIP_SIGNATURE"):
+        return Access(usual | where | {"skip_signature": "true"})
+    if keys.keys() >= {"access_key_id", "secret_access_key"}:
+        return Access(usual | where | keys)
+    of_profile, credentials = _amazon_profile()
+    return Access(usual | of_profile | where, credentials)
+
+
+def _amazon_profile() -> tuple[dict[str, str], Any]:
+    """Region, endpoint and credentials as the `aws` command finds them: profiles, single sign-on, a pod's role."""
+    try:
+        import botocore.exceptions
+        import botocore.session
+    except ImportError:
+        raise MissingPackageError.of("botocore", "S3 without AWS_ACCESS_KEY_ID", "buckets") from None
+    try:
+        session = botocore.session.Session()
+        if not _is_on(INSTANCE):
+            session.get_component("credential_provider").remove("iam-role")
+        profile, credentials = session.get_scoped_config(), session.get_credentials()
+        if credentials is not None:
+            credentials.get_frozen_credentials()  # a login that has expired says so now
+    except (botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError) as error:
+        raise ConfigError(f"The credentials for s3:// cannot be used: {error}") from None
+    if credentials is None:
+        raise ConfigError(
+            "There are no credentials for s3://. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; for "
+            f"a public bucket AWS_SKIP_SIGNATURE=true. {_ELSE}"
+        )
+    names = {"region": "region", "endpoint": "endpoint_url"}
+    return {key: profile[name] for key, name in names.items() if name in profile}, credentials
+
+
+def _google() -> Access:
+    where = _variables(base_url="GOOGLE_BASE_URL")
+    if _is_on("GOOGLE_SKIP_SIGNATURE"):
+        return Access(where | {"skip_signature": "true"})
+    keys = _variables(
+        service_account="GOOGLE_SERVICE_ACCOUNT GOOGLE_SERVICE_ACCOUNT_PATH",
+        service_account_key="GOOGLE_SERVICE_ACCOUNT_KEY",
+        application_credentials="GOOGLE_APPLICATION_CREDENTIALS",
+    )
+    login = Path("~/.config/gcloud/application_default_credentials.json").expanduser()
+    if not keys and login.is_file():
+        keys = {"application_credentials": str(login)}
+    if not keys and not _is_on(INSTANCE):
+        raise ConfigError(
+            "There are no credentials for gs://. Run `gcloud auth application-default login`, or set "
+            f"GOOGLE_APPLICATION_CREDENTIALS. {_ELSE}"
+        )
+    return Access(where | keys)
+
+
+_CONNECTION = {
+    "AccountName": "account_name",
+    "AccountKey": "account_key",
+    "SharedAccessSignature": "sas_key",
+    "BlobEndpoint": "endpoint",
+}
+_AZURE_ENOUGH = (
+    {"account_key"},
+    {"sas_key"},
+    {"use_azure_cli"},
+    {"client_id", "tenant_id", "client_secret"},
+    {"client_id", "tenant_id", "federated_token_file"},
+)
+
+
+def _azure() -> Access:
+    parts = (part.partition("=") for part in os.environ.get("AZURE_STORAGE_CONNECTION_STRING", "").split(";"))
+    found = {_CONNECTION[name]: value for name, _, value in parts if name in _CONNECTION and value}
+    found |= _variables(
+        account_name="AZURE_STORAGE_ACCOUNT_NAME AZURE_STORAGE_ACCOUNT",
+        account_key="AZURE_STORAGE_ACCOUNT_KEY AZURE_STORAGE_KEY",
+        sas_key="AZURE_STORAGE_SAS_KEY AZURE_STORAGE_SAS_TOKEN",
+        endpoint="AZURE_STORAGE_ENDPOINT",
+        client_id="AZURE_CLIENT_ID",
+        tenant_id="AZURE_TENANT_ID",
+        client_secret="AZURE_CLIENT_SECRET",
+        federated_token_file="AZURE_FEDERATED_TOKEN_FILE",
+    )
+    found |= {"use_azure_cli": "true"} if _is_on("AZURE_USE_AZURE_CLI") else {}
+    if "account_name" not in found or not (
+        _is_on(INSTANCE) or any(map(set(found).issuperset, _AZURE_ENOUGH))
+    ):
+        raise ConfigError(
+            "There are no credentials for az://. Set AZURE_STORAGE_CONNECTION_STRING, or AZURE_STORAGE_ACCOUNT_NAME "
+            f"with AZURE_STORAGE_ACCOUNT_KEY, AZURE_STORAGE_SAS_TOKEN or AZURE_USE_AZURE_CLI=true. {_ELSE}"
+        )
+    return Access(found)

@@ -1,0 +1,1 @@
+"""`rayflow publish`: what goes to the Hugging Face Hub (`contents`), and how it gets there (`send`)."""
