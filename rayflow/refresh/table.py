@@ -27,7 +27,7 @@ import pyarrow.parquet as pq
 from rayflow.core.bucket import Bucket
 from rayflow.core.bucket_credentials import access_to
 from rayflow.core.files import replacing, sync
-from rayflow.core.place import Place
+from rayflow.core.place import Place, names_in
 from rayflow.core.rows import Accepted, Float32s, Int32s, Lengths, PreferencePairs, Prompt, Scores
 from rayflow.core.schema import schema_of
 from rayflow.errors import ArtifactError, BusyError, MissingPackageError
@@ -77,9 +77,7 @@ class PreferenceTable:
     @property
     def exists(self) -> bool:
         """Whether there is a table."""
-        return (self.folder / "_delta_log").is_dir() and _deltalake().DeltaTable.is_deltatable(
-            str(self.folder), self._storage_options()
-        )
+        return any(name.endswith(".json") for name in names_in(self.folder / "_delta_log"))
 
     def _storage_options(self) -> dict[str, str] | None:
         return access_to(self.folder.scheme).storage_options() if isinstance(self.folder, Bucket) else None
@@ -164,9 +162,8 @@ class PreferenceTable:
                 [*added, *removed], "append", SCHEMA, list(PARTITIONS), commit_properties=properties
             )
         except delta.exceptions.CommitFailedError as error:
-            if (
-                self.written(attempt) is None
-            ):  # else a bucket's answer was lost, and the next try met this entry
+            # Where a bucket's answer was lost, the next try has met this very entry.
+            if self.written(attempt) is None:
                 raise BusyError(f"Another process wrote to {self.folder} meanwhile ({error}).") from error
         version = self.written(attempt)
         assert version is not None

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 import shutil
+import warnings
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
@@ -145,7 +146,10 @@ def write_model(scorer: Any, state: dict[str, torch.Tensor] | None, folder: Plac
     with committed_folder(as_place(folder)) as partial:
         _drop_generation_settings(model)
         try:
-            model.save_pretrained(partial, state_dict=state, max_shard_size=LARGEST_FILE)
+            with warnings.catch_warnings():
+                # PEFT looks for a base model that lies in a bucket, to see whether the vocabulary grew. It never does.
+                warnings.filterwarnings("ignore", "Could not find a config file in")
+                model.save_pretrained(partial, state_dict=state, max_shard_size=LARGEST_FILE)
         except ValueError as error:
             raise ModelError(f"Model '{source}' can be trained, but not saved: {error}") from error
         scorer.tokenizer(source).save_pretrained(partial)

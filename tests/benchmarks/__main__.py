@@ -20,6 +20,7 @@ NAMES = (
     "select-scale",
     "pipeline",
     "scale",
+    "bucket",
 )
 
 
