@@ -16,18 +16,20 @@ class PartOptions(Options):
     """The configurations that a study puts together, as file names from the study's own folder.
 
     Their `name`, `runs_dir`, `model` and `seed` come from the study. In the last two, the words "{preferences}"
-    and "{proxy}" stand for the file and the model folder that the first two give.
+    and "{proxy}" stand for the file and the model folder that the first two give. A study whose rows learn from
+    a reward that is there already leaves those two out.
 
     Attributes:
         preferences: a run up to its pairs, which are the preference data of the study.
         proxy: the training of the reward model on them (`rayflow train-reward`). With the layout `groups`
             the file has a row for each prompt, so that a response is read once for all its pairs.
         run: what the rows have in common (`rayflow run`).
-        evaluation: how every row is measured (`rayflow evaluate`), with two rewards, `proxy` and `gold`.
+        evaluation: how every row is measured (`rayflow evaluate`), by the reward `gold` and, where rows learn from
+            another, `proxy`.
     """
 
-    preferences: str
-    proxy: str
+    preferences: str | None = None
+    proxy: str | None = None
     run: str
     evaluation: str
 
@@ -116,6 +118,15 @@ class StudyConfig(JobConfig):
         if self.track.kind != "none":
             raise ValueError(
                 f"track: the runs of a study are tracked, not the study: --set run.track={self.track.kind}"
+            )
+        return self
+
+    @model_validator(mode="after")
+    def _proxies_have_preferences(self) -> StudyConfig:
+        parts = self.parts.preferences, self.parts.proxy
+        if (any(parts) or self.proxies) and not all(parts):
+            raise ValueError(
+                "parts: a proxy is trained on preferences, so name both `preferences` and `proxy`"
             )
         return self
 

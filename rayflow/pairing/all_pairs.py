@@ -7,8 +7,12 @@ Source: LiPO, arXiv:2402.01878.
 
 from __future__ import annotations
 
-import numpy as np
+from typing import Annotated
 
+import numpy as np
+from pydantic import Field
+
+from rayflow.core.compatibility import Earlier
 from rayflow.pairing.base import Prefer
 from rayflow.pairing.labels import LabelOptions, label
 
@@ -17,9 +21,10 @@ class AllPairs:
     """The better one is chosen; even responses give no pair. With a ranker this costs k(k-1)/2 comparisons."""
 
     class Config(LabelOptions):
-        """`labels`: see `LabelOptions`."""
+        """`labels`: see `LabelOptions`. `max_pairs`: compare only so many pairs of a prompt, drawn at random."""
 
         kind: str = "all_pairs"
+        max_pairs: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
 
     uses_rewards = False
     leaves_out = False
@@ -32,6 +37,8 @@ class AllPairs:
     ) -> np.ndarray:
         """Pairs of one prompt (see `pairing.base.Pairing`): [p, 2] int32, by the chosen's acceptance order."""
         places = np.stack(np.triu_indices(len(accepted), k=1), axis=1)
+        if self.options.max_pairs is not None:
+            places = rng.permutation(places)[: self.options.max_pairs]
         pairs, tied = label(places, lambda games: prefer(accepted[games]), rng, self.options)
         pairs = pairs[~tied]
         in_order = pairs[np.lexsort((pairs[:, 1], pairs[:, 0]))]

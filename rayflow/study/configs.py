@@ -62,6 +62,8 @@ class Study:
 
     def proxies(self) -> dict[str, RewardConfig]:
         """The trainings of all reward models, by the words in braces that stand for them."""
+        if not self.config.parts.proxy:
+            return {}
         return {PROXY: self.proxy()} | {
             f"{{proxy_{name}}}": override(self.proxy(), {**settings, "name": f"proxy-{name}"})
             for name, settings in self.config.proxies.items()
@@ -71,7 +73,9 @@ class Study:
     def has_proxies(self) -> bool:
         """Whether the preferences and all reward models are made."""
         trained = (build_reward_plan(each).artifacts["train"] for each in self.proxies().values())
-        return self.preferences_file.exists() and all(each.committed for each in trained)
+        return not self.config.parts.proxy or (
+            self.preferences_file.exists() and all(each.committed for each in trained)
+        )
 
     def base(self) -> RunConfig:
         """What all rows have in common; also the run that samples and scores for all of them."""
@@ -133,7 +137,8 @@ class Study:
         found = self._load(
             "evaluation", EvaluateConfig, self.config.root / "rows" / name, f"seed-{seed}-evaluation"
         )
-        missing = [reward for reward in REWARDS if reward not in found.rewards]
+        needed = REWARDS if self.config.parts.proxy else ("gold",)
+        missing = [reward for reward in needed if reward not in found.rewards]
         if missing:
             raise ConfigError(f"{self._path('evaluation')}: rewards must name {' and '.join(missing)}.")
         if found.kl is None:
@@ -146,9 +151,13 @@ class Study:
     def parts(self) -> dict[str, JobConfig]:
         """What the study is made of, by part, as it is written: with the words in braces."""
         root = self.config.root
-        return {
-            "preferences": self.preferences(),
-            "proxy": self._load("proxy", RewardConfig, root, "proxy"),
+        first: dict[str, JobConfig] = {}
+        if self.config.parts.proxy:
+            first = {
+                "preferences": self.preferences(),
+                "proxy": self._load("proxy", RewardConfig, root, "proxy"),
+            }
+        return first | {
             "run": self.base(),
             "evaluation": self._load("evaluation", EvaluateConfig, root, "evaluation"),
         }
@@ -188,7 +197,9 @@ class Study:
         Raises:
             ConfigError: one of them cannot be used.
         """
-        self.preferences(), self.proxies()
+        parts, _ = self.parts(), self.proxies()
+        if unread := [text for text in self.overrides if text.partition(".")[0] not in parts]:
+            raise ConfigError(f"{unread[0]}: this study has only the parts {' and '.join(parts)}.")
         for name in self.config.all_rows:
             self.row(name, self.config.seeds[0]), self.gold(name)
         for key, sweep in self.config.sweeps.items():

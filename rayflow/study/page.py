@@ -120,7 +120,7 @@ def page(found: StudyResults) -> str:
         cards=_cards(found),
         notes=notes(found),
         tables=found.tables,
-        figures=[plane(found.config, found.rows, reward) for reward in ("gold", "proxy")]
+        figures=[plane(found.config, found.rows, reward) for reward in _rewards(found.rows)]
         if found.rows
         else [],
         opinions=found.config.notes,
@@ -152,6 +152,11 @@ def lead(found: StudyResults) -> str:
     )
 
 
+def _rewards(rows: Mapping[str, RowSummary]) -> list[str]:
+    """Those that the rows are measured by: rows that learn from the gold reward itself need no proxy."""
+    return [name for name in ("gold", "proxy") if all(name in row.wins for row in rows.values())]
+
+
 def _facts(found: StudyResults) -> list[tuple[str, str]]:
     config, first = found.config, next(iter(found.rows.values()), None)
     measured = {result.seed for result in found.results}
@@ -167,8 +172,8 @@ def _cards(found: StudyResults) -> list[Card]:
     seconds = sum(result.seconds for result in found.results)
     time = words.duration(seconds) if seconds else None
     return [
-        *(_best(found, reward) for reward in ("gold", "proxy")),
-        _proxy_card(found.proxy),
+        *(_best(found, reward) for reward in _rewards(found.rows)),
+        *([_proxy_card(found.proxy)] if found.config.parts.proxy else []),
         Card("Time of the rows", time, detail="without what they share"),
     ]
 
@@ -199,17 +204,28 @@ def notes(found: StudyResults) -> list[str]:
         seeds = "They cover another choice of held-out prompts and another seed of selection, pairing and training."
     if single and len(found.config.seeds) > 1:
         seeds += f" Those of {words.count(len(single), 'row')} with one seed so far cover the choice of prompts only."
+    shared = "the preferences, the proxy and the samples" if found.config.parts.proxy else "the samples"
+    judged = (
+        "Where a row learns from the gold reward, its win rate says how well it optimises that, and no more."
+    )
+    if "proxy" in _rewards(found.rows):
+        judged = (
+            "The proxy is the reward that most rows optimise, so its win rates are optimistic; gold is the reward "
+            "behind the preferences."
+        )
     remarks = [
         "Win rates are against samples of the SFT policy on held-out prompts, ties half. Intervals are 95%: the "
         f"variance over prompts plus that over seeds, with Student's t. {seeds} They do not cover another draw of "
-        "what all rows share: the preferences, the proxy and the samples to learn from. Of many rows the best is "
+        f"what all rows share: {shared} to learn from. Of many rows the best is "
         "also the luckiest: its interval is not adjusted for having been picked.",
         "All rows learn from the same samples and scores, unless their settings say otherwise, and are compared with "
-        "the same answers. The proxy is the reward that most rows optimise, so its win rates are optimistic; gold is "
-        "the reward behind the preferences.",
-        "The paper's win rates are of other models on other tasks, and against the SFT data's targets: the order "
-        "of the methods can be compared with it, the numbers cannot.",
+        f"the same answers. {judged}",
     ]
+    if found.papers:
+        remarks.append(
+            "The paper's win rates are of other models on other tasks, and against the SFT data's targets: the order "
+            "of the methods can be compared with it, the numbers cannot."
+        )
     if found.pairs:
         remarks.append(
             "'Gold agrees' is the share of a row's pairs, all seeds together, whose chosen response has the higher "
@@ -325,8 +341,8 @@ def collect(study: Study) -> StudyResults:
         ArtifactError: a row was measured with another configuration than the study's now.
     """
     check_results(study)
-    quality = build_reward_plan(study.proxy()).artifacts["evaluate"]
-    proxy = quality.manifest().extra["quality"] if quality.committed else None
+    quality = build_reward_plan(study.proxy()).artifacts["evaluate"] if study.config.parts.proxy else None
+    proxy = quality.manifest().extra["quality"] if quality and quality.committed else None
     path = pairs_path(study.config.root)
     pairs = _qualities(read_json(path)) if path.exists() else {}
     return StudyResults(study.config, tuple(stored_results(study)), proxy, pairs)
@@ -443,10 +459,13 @@ def make_table(
 ) -> Table:
     """The rows of a table; those that are not measured yet show dashes."""
     titles, lines = config.all_rows, []
+    shown = slice(0 if "proxy" in _rewards(rows) else 1, None)
     for name in options.rows:
         own = _own(rows[name]) if name in rows else [Cell(words.NONE)] * len(MEASURED)
-        lines.append((titles[name].title, (*own, *_learned_from(pairs.get(name)))))
-    return Table(options.title, options.source, Grid(HEADINGS, tuple(lines)), _beside(options, config, rows))
+        lines.append((titles[name].title, (*own, *_learned_from(pairs.get(name)))[shown]))
+    return Table(
+        options.title, options.source, Grid(HEADINGS[shown], tuple(lines)), _beside(options, config, rows)
+    )
 
 
 def sweep_table(
@@ -464,7 +483,7 @@ def _beside(options: TableOptions, config: StudyConfig, rows: Mapping[str, RowSu
     for name in known:
         paper = [Cell(_paper(column.get(name))) for column in options.paper.values()]
         here = [
-            _estimate(rows[name].wins[reward]) if name in rows else Cell(words.NONE)
+            _estimate(rows[name].wins.get(reward)) if name in rows else Cell(words.NONE)
             for reward in ("proxy", "gold")
         ]
         lines.append((config.all_rows[name].title, (*paper, *here)))
@@ -480,7 +499,7 @@ def _own(row: RowSummary) -> list[Cell]:
         words.percent(row.cut, 0),
         words.fixed(row.kl, 2),
     )
-    return [_estimate(row.wins["proxy"]), _estimate(row.wins["gold"]), *map(Cell, said)]
+    return [_estimate(row.wins.get("proxy")), _estimate(row.wins["gold"]), *map(Cell, said)]
 
 
 def _learned_from(pairs: PairQuality | None) -> list[Cell]:
@@ -490,7 +509,9 @@ def _learned_from(pairs: PairQuality | None) -> list[Cell]:
     return [Cell(f"{pairs.count:,.0f}"), Cell(agreement)]
 
 
-def _estimate(found: Estimate) -> Cell:
+def _estimate(found: Estimate | None) -> Cell:
+    if found is None:
+        return Cell(words.NONE)
     low, high = (f"{100 * value:.1f}" for value in (found.low, found.high))
     return Cell(words.percent(found.mean), low, high)
 
@@ -593,7 +614,7 @@ def sweep(config: StudyConfig, key: str, rows: Mapping[str, RowSummary]) -> Figu
         draw.level(frame, 0.5, "even"),
     ]
     legend, said = [], []
-    for reward, style, shape in (("gold", "after", "circle"), ("proxy", "before", "square")):
+    for reward, style, shape in zip(_rewards(rows), ("after", "before"), ("circle", "square"), strict=False):
         estimates = [row.wins[reward] for row in there.values()]
         xs = [places[value] for value in there]
         spots = [

@@ -399,7 +399,7 @@ def difference(first: RowSummary, second: RowSummary, reward: str) -> Estimate |
 
     Only the seeds and prompts that both have count; None where there are none.
     """
-    one, other = first.shares[reward], second.shares[reward]
+    one, other = first.shares.get(reward, {}), second.shares.get(reward, {})
     prompts = [name for name in one if name in other]
     seeds = [seed for seed in first.seeds if seed in second.seeds]
     if not prompts or not seeds:

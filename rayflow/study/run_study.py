@@ -76,7 +76,7 @@ class StudyRun:
             ask_cluster(part.compute)
         with open_run(config):
             (config.root / "config.yaml").write_text(config.to_yaml(), encoding="utf-8")
-            known = self._make_proxy()
+            known = self._make_proxy() if config.parts.proxy else {}
             self._run(build_run_plan(self._shared(known)), SHARED)
             self._stock()
             todo = [(name, seed) for seed in config.seeds for name in config.all_rows]
@@ -302,10 +302,9 @@ def dry_run(study: Study, console: Console) -> None:
     Raises:
         RayflowError: see `preflight`; also for a row that was measured with another configuration.
     """
-    preferences = build_run_plan(study.preferences())
-    preflight(preferences, only=stages_of_parts(preferences, until="select"))
-    proxy = build_reward_plan(study.proxy()).artifacts["train"]
     config, made = study.config, study.has_proxies
+    first = build_run_plan(study.preferences() if config.parts.proxy else study.base())
+    preflight(first, only=stages_of_parts(first, until="select"))
     check_results(study)
     table = Table(box=None, pad_edge=False)
     for heading in ("row", "title", *(f"seed {seed}" for seed in config.seeds)):
@@ -316,11 +315,12 @@ def dry_run(study: Study, console: Console) -> None:
         measured += sum(done)
         table.add_row(Text(name), Text(row.title), *("done" if there else "to do" for there in done))
     console.print(f"[bold]{config.name}[/]  {verbatim(config.root)}", soft_wrap=True)
-    console.print(f"preferences  {_state(study.preferences_file.exists())}")
-    console.print(f"proxy        {_state(proxy.committed)}\n")
+    if config.parts.proxy:
+        console.print(f"preferences  {_state(study.preferences_file.exists())}")
+        console.print(f"proxy        {_state(made)}\n")
     console.print(table)
     console.print(f"\n{measured} of {len(config.all_rows) * len(config.seeds)} rows done.")
-    print_needs(preferences, _needs(study, preferences, made), console)
+    print_needs(first, _needs(study, first, made), console)
     if not made:
         told = "What reads the preferences or the proxy can be checked in full once those are made."
         console.print(told, soft_wrap=True)

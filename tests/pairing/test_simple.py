@@ -64,6 +64,11 @@ def test_all_pairs_and_gap_at_one_half_are_the_same_and_at_most_k_choose_2(rewar
     assert len(pairs("all_pairs", range(16), np.arange(16.0))) == 120
 
 
+def test_max_pairs_are_drawn_among_all() -> None:
+    every, some = (pairs("all_pairs", range(16), np.arange(16.0), max_pairs=most) for most in (None, 10))
+    assert len({*map(tuple, some)} & {*map(tuple, every)}) == len(some) == 10 and some != every[:10]
+
+
 def test_best_worst_is_one_pair_or_none() -> None:
     assert pairs("best_worst", [3, 1, 2], [9.0, 0.5, 0.1, 0.2]) == [[1, 2]]
     assert pairs("best_worst", [0, 1], [1.0, 1.0]) == pairs("best_worst", [0], [1.0]) == []

@@ -414,3 +414,32 @@ def test_a_dry_run_checks_the_parts_and_tells_the_rows(tiny_model: str, tmp_path
     assert sorted(study.config.root.iterdir()) == [results.parent]  # nothing was started
     with pytest.raises(ModelError, match="no-such-model' does not exist"):
         dry_run(small("./no-such-model", tmp_path / "other"), Console(quiet=True))
+
+
+def test_a_row_learns_from_a_second_proxy_that_saw_fewer_prompts(tiny_model, tmp_path):
+    rows = "rows={weak: {title: Weak, settings: {reward.model: '{proxy_weak}'}}}"
+    more = "proxies={weak: {data.train.limit: 6}}", "proxy.data.train.layout=groups"
+    study = small(tiny_model, tmp_path, "seeds=[1]", "sweeps={}", "tables={}", rows, *more)
+    StudyRun(study, Console(quiet=True)).run()
+    root = study.config.root
+    assert len(study.preferences_file.read_text().splitlines()) == 8
+    assert len({path.read_bytes() for path in root.glob("proxy*/*-train/model/model.safetensors")}) == 2
+    assert f"{root}/proxy-weak/" in (root / "rows/weak/seed-1/config.yaml").read_text()
+
+
+def test_rows_that_learn_from_the_gold_reward_need_no_proxy(tiny_model, tmp_path):
+    path, said = SENTIMENT.with_name("losses.yaml"), io.StringIO()
+    settings = [
+        text for text in small(tiny_model, tmp_path).overrides if text.startswith(("run.", "evaluation."))
+    ]
+    settings += [f"model={tiny_model}", f"runs_dir={tmp_path}", "seeds=[1]", "rows={dpo: {title: DPO}}"]
+    settings += ["tables.losses.rows=[dpo]", "run.reward.function=tests.study.test_study:vowels"]
+    study = load_study(path, settings)
+    StudyRun(study, Console(quiet=True)).run()
+    dry_run(study, Console(file=said))
+    assert "1 of 1 rows done" in said.getvalue() and not study.preferences_file.exists()
+    page = write(collect(study), tmp_path)[0].read_text()
+    assert "gold win rate" in page and "proxy" not in page.lower()
+    for wrong, told in (("parts.proxy=proxy.yaml", "name both"), ("proxy.seed=2", "only the parts run and")):
+        with pytest.raises(ConfigError, match=told):
+            load_study(path, [wrong])

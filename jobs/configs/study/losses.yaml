@@ -1,0 +1,64 @@
+# Today's losses and an adapter on the task of sentiment.yaml. Every row learns from the same 8 plain samples of each
+# prompt and VADER's own scores, so only the loss differs.   rayflow study run jobs/configs/study/losses.yaml
+name: losses
+runs_dir: runs/studies
+seed: 1
+seeds: [1, 2, 3]
+model: ~/.cache/rayflow/models/SmolLM2-135M-Instruct
+parts: {run: losses/run.yaml, evaluation: losses/evaluation.yaml}
+
+rows:
+  dpo:
+    title: DPO
+    group: sft
+  lora:
+    title: DPO, LoRA of rank 32
+    group: sft
+    settings: {train.adapter: {kind: lora, rank: 32}, train.learning_rate: 6.0e-4}
+  per-token:
+    title: per-token DPO
+    group: sft
+    settings: {train.loss: {kind: dpo_per_token, gamma: 10}}
+  likelihood:
+    title: DPO + likelihood
+    group: sft
+    settings:
+      train.loss:
+        kind: weighted_sum
+        parts: [{loss: {kind: sigmoid_norm, gamma: 0.5}}, {loss: chosen_likelihood, weight: 1}]
+  noise:
+    title: DPO, label noise
+    group: sft
+    settings: {train.loss: {kind: sigmoid_norm, gamma: 0.5, noise: 0.1}}
+  soft:
+    title: DPO, soft labels
+    group: sft
+    settings: {train.loss: {kind: sigmoid_norm, gamma: 0.5, label_temperature: 0.25}}
+  apo-zero:
+    title: APO-zero
+    group: sft
+    settings: {train.loss: {kind: apo_zero, gamma: 0.5}}
+  apo-unpaired:
+    title: APO-zero, unpaired
+    settings: {pair: none, train.loss: {kind: apo_zero, gamma: 0.5, good_above: 0.05}}   # what VADER calls positive
+  ipo:
+    title: IPO
+    group: sft
+    settings: {train.loss: {kind: ipo, gamma: 0.05}}
+  qrpo:
+    title: QRPO, gamma 0.003
+    settings: {pair: none, train.loss: {kind: qrpo, gamma: 0.003}}
+  qrpo-large:
+    title: QRPO, gamma 0.3
+    settings: {pair: none, train.loss: {kind: qrpo, gamma: 0.3}}
+  nca:
+    title: NCA
+    settings: {pair: none, train.loss: {kind: nca, gamma: 0.5, beta: 0.25}}
+  info-nca:
+    title: InfoNCA
+    settings: {pair: none, train.loss: {kind: info_nca, gamma: 0.5, beta: 0.25}}
+
+tables:
+  losses:
+    title: Losses on the same samples
+    rows: [dpo, lora, per-token, likelihood, noise, soft, apo-zero, apo-unpaired, ipo, qrpo, qrpo-large, nca, info-nca]
