@@ -389,12 +389,12 @@ def test_an_override_leaves_the_settings_that_it_was_given_as_they_were(file: Pa
     assert block == {"kind": "hinge_norm", "gamma": 0.5}
 
 
-def test_a_bucket_is_no_place_for_runs() -> None:
+def test_a_url_that_is_no_buckets_is_no_place_for_runs() -> None:
     with pytest.raises(
-        ConfigError, match=r"runs_dir: 's3://bucket/runs' is no folder: .*shared storage \(NFS, EFS"
+        ConfigError, match=r"runs_dir: 'hdfs://host/runs' is no folder and no bucket. Write s3://"
     ):
         load_options(
-            {"name": "a", "model": "m", "prompts": {"train": {"path": "p"}}, "runs_dir": "s3://bucket/runs"},
+            {"name": "a", "model": "m", "prompts": {"train": {"path": "p"}}, "runs_dir": "hdfs://host/runs"},
             None,
             RunConfig,
             "It",

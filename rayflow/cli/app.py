@@ -131,7 +131,7 @@ def sentence_of(error: OSError) -> str | None:
     if isinstance(error, FileExistsError | NotADirectoryError):
         return _in_the_way(Path(path))
     if isinstance(error, IsADirectoryError):
-        return f"{path} is a folder, and a file is needed there. Move it away, or give another path."
+        return str(storage_error(error, Path(path)))
     if isinstance(error, FileNotFoundError):
         return f"{path} does not exist."
     if isinstance(error, PermissionError) or error.errno == errno.EROFS:

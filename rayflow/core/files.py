@@ -127,6 +127,10 @@ def storage_error(error: OSError, path: Place) -> ArtifactError:
             f"There is no room to write {path} ({error.strerror}). Nothing half-written is kept. Make room, and "
             "run again: it goes on from what is finished."
         )
+    if isinstance(error, IsADirectoryError):
+        return ArtifactError(
+            f"{path} is a folder, and a file is needed there. Move it away, or give another path."
+        )
     return ArtifactError(f"{path} cannot be written ({error}). Mend that, and run again to go on.")
 
 

@@ -150,7 +150,7 @@ def check_model_folder(model: str) -> None:
 
 
 def _check_weights(folder: Place) -> None:
-    weights = sorted(folder.glob("*.safetensors"))
+    weights: list[Place] = sorted(folder.glob("*.safetensors"))
     if not weights:
         others = sorted(
             p.name for suffix in ("*.bin", "*.pt", "*.pth", "*.gguf") for p in folder.glob(suffix)

@@ -74,7 +74,7 @@ def create(file: Place, data: bytes) -> bool:
     if isinstance(file, Bucket):
         file.check_fences()
         return file.swap(data, None) is not None
-    pending = file.with_name(f".{file.name}.{secrets.token_hex(4)}")
+    pending = file.with_name(f".{file.name}.{secrets.token_hex(4)}.tmp")
     try:
         write_new(pending, data)
         os.link(pending, file)  # fails if it exists: the first writer wins

@@ -27,6 +27,7 @@ from rayflow.core.bucket import Bucket
 from rayflow.core.device_placement import bytes_over
 from rayflow.core.gpus import GIB, Gpu, gpu_called
 from rayflow.core.hardware import memory_bytes, smallest_gpu
+from rayflow.core.place import Place
 from rayflow.core.words import memory, number, verbatim
 from rayflow.errors import ConfigError, DataError
 from rayflow.pipeline.data_check import surveyed
@@ -168,7 +169,7 @@ def fitted(config: Trained, max_tokens: int | None = None) -> Trained:
     return override(config, {f"train.{name}": value for name, value in settings.items()})
 
 
-def _begun_with(begun: Sequence[Path], overrides: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+def _begun_with(begun: Sequence[Place], overrides: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     """The settings of a stored training; of one in rounds those that were not a single round's.
 
     Args:

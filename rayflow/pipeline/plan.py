@@ -170,7 +170,8 @@ class Plan:
 def stored_stages(root: Place) -> dict[str, list[Place]]:
     """The folders of a run's stages that were begun, by name; of several the one that was begun last comes last."""
     found: dict[str, list[Place]] = defaultdict(list)
-    for path in sorted(root.glob("[0-9][0-9]-*/stage.json"), key=lambda path: path.stat().st_mtime_ns):
+    begun: list[Place] = list(root.glob("[0-9][0-9]-*/stage.json"))
+    for path in sorted(begun, key=lambda path: path.stat().st_mtime_ns):
         found[path.parent.name[3:]].append(path.parent)
     return found
 

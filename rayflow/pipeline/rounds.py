@@ -21,6 +21,7 @@ from rich.console import Console
 
 from rayflow.config import RoundOptions, RunConfig, override
 from rayflow.core.files import read_json, write_json
+from rayflow.core.place import Place
 from rayflow.core.seeds import derive
 from rayflow.errors import ConfigError
 from rayflow.pipeline.execute import make_way
@@ -149,7 +150,7 @@ def _seed(seed: int, number: int) -> int:
     return derive(seed, "round", number) % 2**31
 
 
-def trained_model(config: RunConfig) -> Path:
+def trained_model(config: RunConfig) -> Place:
     """Where a run leaves its model."""
     return build_run_plan(config).artifacts["train"].folder / "model"
 

@@ -46,7 +46,8 @@ def _write(rows: Iterator[dict[str, Any]], schema: pa.Schema, folder: Path) -> t
         ConfigError: a prompt of another form than the first.
     """
     folder.mkdir(parents=True)
-    total, size, files = 0, 0, []
+    total, size = 0, 0
+    files: list[Path] = []
     while part := list(islice(rows, ROWS_PER_FILE)):
         table = pair_table(part, schema)
         files.append(folder / f"part-{len(files)}.parquet")

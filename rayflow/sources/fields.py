@@ -55,7 +55,8 @@ def first_of(row: dict[str, Any], *keys: str) -> tuple[str, Any]:
         if has(row, key):
             return key, row[key]
     wanted = " or ".join(f"'{key}'" for key in keys)
-    raise RowError(MISSING_KEY, f"needs {wanted}, {holdings(row, keys)}")
+    instead = "which is empty in this row" if row.keys() & keys else holdings(row, keys)
+    raise RowError(MISSING_KEY, f"needs {wanted}, {instead}")
 
 
 def holdings(row: dict[str, Any], wanted: Sequence[str]) -> str:

@@ -459,12 +459,12 @@ def make_table(
 ) -> Table:
     """The rows of a table; those that are not measured yet show dashes."""
     titles, lines = config.all_rows, []
-    shown = slice(0 if "proxy" in _rewards(rows) else 1, None)
+    first = 0 if "proxy" in _rewards(rows) else 1
     for name in options.rows:
         own = _own(rows[name]) if name in rows else [Cell(words.NONE)] * len(MEASURED)
-        lines.append((titles[name].title, (*own, *_learned_from(pairs.get(name)))[shown]))
+        lines.append((titles[name].title, (*own, *_learned_from(pairs.get(name)))[first:]))
     return Table(
-        options.title, options.source, Grid(HEADINGS[shown], tuple(lines)), _beside(options, config, rows)
+        options.title, options.source, Grid(HEADINGS[first:], tuple(lines)), _beside(options, config, rows)
     )
 
 

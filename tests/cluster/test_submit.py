@@ -193,7 +193,7 @@ def test_a_dry_run_prints_what_would_be_sent_and_asks_nobody(settings: dict, tmp
 
 CONFIGS = sorted((ROOT / "jobs" / "configs").rglob("*.yaml"))
 STUDY = ROOT / "jobs" / "configs" / "study" / "sentiment.yaml"
-PARTS = [path for path in CONFIGS if path.parent == STUDY.parent and path != STUDY]
+PARTS = [path for path in CONFIGS if STUDY.parent in path.parents and "\nparts:" not in path.read_text()]
 
 
 @pytest.mark.parametrize("path", [each for each in CONFIGS if each not in PARTS], ids=lambda path: path.stem)

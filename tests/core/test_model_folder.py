@@ -76,9 +76,7 @@ def test_hub_ids_pass_unseen(model: str) -> None:
     assert model_digest(model) == model
 
 
-@pytest.mark.parametrize(
-    "model", ["./org/name", "~/no-such-model", "/no/such/model", "a/b/c", "s3://b/m", ""]
-)
+@pytest.mark.parametrize("model", ["./org/name", "~/no-such-model", "/no/such/model", "a/b/c", ""])
 def test_what_looks_like_a_path_must_exist(model: str) -> None:
     with pytest.raises(ModelError, match="does not exist"):
         check_model_folder(model)

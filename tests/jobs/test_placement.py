@@ -37,6 +37,9 @@ MADE_BEFORE = {
     "methods/delta": ("sample.model={model}", "sample.weaker_model={model}"),
     "evaluate/quickstart": ("policy={model}", "side_by_side.judge.model={model}"),
     "study/evaluation": ("policy={model}", "rewards.proxy.model={classifier}"),
+    "losses/evaluation": ("policy={model}",),
+    "rejection/proxy": ("data.train.path={preferences}", "data.train.layout=trl"),
+    "rejection/run": ("reward.model={classifier}",),
     "study/proxy": ("data.train.path={preferences}",),
     "study/run": ("reward.model={classifier}",),
 }

@@ -69,7 +69,7 @@ def test_ranked_responses_to_a_chat_without_scores_have_nan() -> None:
         (ULTRA, {**ULTRA_ROW, "chosen": [], "rejected": []}, "wrong type", "ends with nothing"),
         (ULTRA, {**ULTRA_ROW, "chosen": [SKY, SKY]}, "wrong type", "ends with user"),
         (ULTRA, {**ULTRA_ROW, "chosen": "It is blue."}, "wrong type", "a list of messages, is text"),
-        (ULTRA, {**ULTRA_ROW, "rejected": None}, "missing key", "needs 'rejected'"),
+        (ULTRA, {**ULTRA_ROW, "rejected": None}, "missing key", "needs 'rejected', which is empty"),
         (ULTRA, {"chosen": [BLUE], "rejected": [GREEN]}, "missing key", "needs 'prompt'"),
         (ULTRA, {**ULTRA_ROW, "score_chosen": "8.5"}, "wrong type", "must be a number"),
         (RANKED, {"responses": ["a"]}, "missing key", "needs 'messages' or 'prompt'"),

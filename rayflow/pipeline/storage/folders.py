@@ -118,8 +118,8 @@ def no_job(folder: Place) -> ArtifactError:
         return ArtifactError(
             f"{folder} is a refresh's folder, not a run's: `rayflow table {folder}` shows it."
         )
-    if inside := sorted(folder.glob("*/config.yaml")):
-        return ArtifactError(f"{folder} is not a run's folder; it holds some, such as {inside[0].parent}.")
+    if inside := sorted(str(path.parent) for path in folder.glob("*/config.yaml")):
+        return ArtifactError(f"{folder} is not a run's folder; it holds some, such as {inside[0]}.")
     return ArtifactError(f"{folder} is not a run's folder: it has no config.yaml.")
 
 

@@ -37,7 +37,7 @@ def test_a_machine_that_ran_nothing_of_a_stream_may_go(
     monkeypatch.setattr(ray_restarts, "machines", lambda: set(alive))
     monkeypatch.setattr(ray_restarts, "PATIENCE_S", 0.1)
     monkeypatch.setattr(ray_restarts, "LOOK_S", 0.02)
-    target = SimpleNamespace(shards=SimpleNamespace(committed=list))
+    target = SimpleNamespace(shards=SimpleNamespace(committed=list, markers=list))
     worker = SimpleNamespace(stage=SimpleNamespace(name="sample"), target=target)
     worker.all = [worker]
     folder = tmp_path / ray_restarts.FOLDER

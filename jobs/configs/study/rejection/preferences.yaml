@@ -2,4 +2,4 @@
 extends: ../preferences.yaml
 prompts:
   train: [{path: jobs/prompts/study-train.jsonl}, {path: jobs/prompts/study-more.jsonl}]
-pair: {kind: all_pairs, max_pairs: 80, labels: sample, temperature: 0.1, ties: random}
+pair: {kind: all_pairs, max_pairs: 80, labels: sample, temperature: 0.1}
