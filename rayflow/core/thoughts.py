@@ -71,7 +71,7 @@ class Said:
         """How each response ended, where this is told apart."""
         return tuple(
             THINKING if unfinished else reason
-            for unfinished, reason in zip(self.unfinished, finish_reasons, strict=True)
+            for unfinished, reason in zip(self.unfinished.tolist(), finish_reasons, strict=True)
         )
 
 
@@ -94,6 +94,15 @@ def split(
         is_chat: whether a template wrote the prompt: a marker that it ends in then belongs to the message.
     """
     opened, before = opened_by(_decode(tokenizer, prompt_token_ids[-_TAIL:]), markers)
+    if opened is None:  # one search of all responses rules most markers out
+        together = "".join(responses)
+        markers = [
+            each
+            for each in markers
+            if each.opened in together or has_special(tokenizer, each.opened + each.closed)
+        ]
+        if not markers:
+            return Said.answers_alone(responses)
     parts = [
         _split_one(tokenizer, text, ids, (opened,) if opened else markers, opened is not None)
         for text, ids in zip(responses, token_ids, strict=True)
