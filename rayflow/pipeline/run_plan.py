@@ -7,11 +7,10 @@ configuration says so.
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from rayflow.config import RunConfig
 from rayflow.core.model_folder import resolve_model
 from rayflow.core.options import KindOptions
+from rayflow.core.place import Place
 from rayflow.errors import ConfigError
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
@@ -155,7 +154,7 @@ def _validation(config: RunConfig, method: Method) -> list[tuple[Stage, ...]]:
     return [(prompts,), _baseline(config, method, "valid", choose.baseline, choose.num_samples)]
 
 
-def _evaluation(config: RunConfig, trained: Path, method: Method) -> list[tuple[Stage, ...]]:
+def _evaluation(config: RunConfig, trained: Place, method: Method) -> list[tuple[Stage, ...]]:
     """The trained policy and what it is compared with, each answered and scored, then the verdicts."""
     assert config.prompts.evaluation is not None
     prompts, n = "eval-prompts", config.evaluate.num_samples

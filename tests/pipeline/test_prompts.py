@@ -68,7 +68,7 @@ def test_prompts_are_stored_without_the_responses(path: Path) -> None:
 def test_what_is_left_out_on_purpose_does_not_count_as_failed(path: Path) -> None:
     count = StageCount(stored(path, Example), total=len(ROWS))
     count.refresh()
-    assert (count.rows, count.failed) == (2, 1)
+    assert (count.tally.rows, count.failed) == (2, 1)
     with pytest.raises(
         StageError, match=r"1 of 4 rows failed.*Reasons: missing key \(1\)\. First: .*"
     ) as error:

@@ -47,10 +47,10 @@ def test_the_outcome_depends_neither_on_shards_nor_on_where_a_run_was_stopped(
     real = Artifact.commit
     for stage in ("range", "score"):  # killed after the work of a stage, before its manifest
 
-        def dies(self: Artifact, *arguments: object, at: str = stage) -> object:
+        def dies(self: Artifact, *arguments: object, at: str = stage, **named: object) -> object:
             if self.name == at:
                 raise KeyboardInterrupt
-            return real(self, *arguments)
+            return real(self, *arguments, **named)
 
         monkeypatch.setattr(Artifact, "commit", dies)
         with pytest.raises(KeyboardInterrupt):

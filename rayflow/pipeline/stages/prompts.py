@@ -79,9 +79,9 @@ class PromptStage(WholeStage):
                 artifact.shards.write(index, to_table(rows, self.writes), failures=failures)
 
         shards = self._shards(size, taken)
-        first = next(shards)  # a file without prompts begins nothing
+        first = iter([next(shards)])  # a file without prompts begins nothing; an iterator lets go of the rows
         artifact.begin(context.identity, num_shards=None, shard_size=size)
-        return sum(1 for _ in ahead(write, enumerate(chain([first], shards)), width_of(artifact.folder)))
+        return sum(1 for _ in ahead(write, enumerate(chain(first, shards)), width_of(artifact.folder)))
 
     def _shards(self, size: int, taken: Counter[str]) -> Iterator[tuple[list[Prompt], list[Failure]]]:
         num_rows, num_failures, example = 0, 0, ""

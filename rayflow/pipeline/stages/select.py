@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from rayflow.core.options import KindOptions, build
+from rayflow.core.place import Place
 from rayflow.core.rows import (
     Accepted,
     Failure,
@@ -92,7 +92,7 @@ class SelectStage(ShardStage):
     seed: int
     scored: bool = True
     measured: str | None = None
-    measured_at: Path | None = None
+    measured_at: Place | None = None
     thoughts: bool = False
     imitated: bool = False
 
