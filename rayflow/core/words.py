@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import math
 
-from rich.markup import escape
-
 _BYTES = ("B", "KiB", "MiB", "GiB", "TiB")
 NONE = "–"
 _DESCRIBED = ("SFT model", "SFT policy", "targets", "trained model")
@@ -85,6 +83,8 @@ def count(amount: int, noun: str) -> str:
 
 def verbatim(value: object) -> str:
     """`value` as it is, in a line with rich's markup: a folder called `runs/[a]` is no style."""
+    from rich.markup import escape
+
     return escape(str(value))
 
 

@@ -163,8 +163,8 @@ def test_a_group_loses_what_teaches_nothing_and_keeps_the_rest() -> None:
         "accepted": [0, 1, 2],
         "pairs": [[0, 1], [0, 2], [0, 3]],
     }
-    (made,) = module._group(row)
+    (made,) = module.as_group(row)
     assert made["responses"] == ["Yes.", "No.", " Yes."] and made["scores"] == [1.0, -1.0, 0.5]
     assert made["finish_reasons"] == ["stop", "length", "stop"]
     assert made["pairs"] == [[0, 1]]  # the empty response is gone, and two that say the same are no pair
-    assert list(module._group({**row, "responses": [" "] * 4})) == []
+    assert list(module.as_group({**row, "responses": [" "] * 4})) == []

@@ -158,7 +158,7 @@ def test_a_restart_after_the_best_has_taken_its_place_leaves_it_there(make_job, 
     """Killed before the stage is committed, with or without the other candidates still there."""
     job = make_job(rates)
     if not cleared:
-        monkeypatch.setattr("rayflow.training.best_checkpoint.shutil.rmtree", lambda *_, **__: None)
+        monkeypatch.setattr("rayflow.training.best_checkpoint.delete", lambda *_, **__: None)
     run(job)
     monkeypatch.undo()
     first = kept_step(job)
