@@ -59,6 +59,8 @@ class Pipeline:
             Terminated: SIGTERM; as after Ctrl-C, shards in work are committed or leave no trace.
         """
         plan = self._plan
+        for artifact in plan.artifacts.values():
+            artifact.shards.known.clear()  # others may have had the lock since this plan last ran
         redo = plan.dependents(force)
         print_warnings(preflight(plan, only, redo), self._console)
         print_needs(plan, needs(plan, only, redo), self._console)

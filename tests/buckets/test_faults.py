@@ -134,3 +134,13 @@ def test_a_worker_that_outlived_its_stage_commits_nothing(config):
         asyncio.run(worker.run(0))
     assert not plan.artifacts["pair"].exists and not plan.artifacts["pair"].shards.committed()
     assert len(list(config.root.glob(".replaced/05-pair-*/shards/*"))) == 6
+
+
+def test_a_run_reads_no_marker_twice_and_verify_reads_what_is_stored(config, proxy):
+    read = []
+    proxy.fault = lambda method, path: read.append(path) if method == "GET" and "/shards/" in path else None
+    plan, _ = run_data(config)
+    markers = [path for path in read if path.endswith(".json")]
+    assert read and len(markers) == len(set(markers))
+    (plan.artifacts["pair"].shards.folder / "00001.json").write_text("damaged")
+    assert not all(finding.whole for finding in verify(plan))

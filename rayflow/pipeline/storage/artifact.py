@@ -54,6 +54,8 @@ COPYING = ".copying"
 HASHED_BYTES = 8 << 20
 """Up to this size a shard is read whole and held against its SHA-256; of a larger one, read column by column,
 the pages carry checksums of their own."""
+KNOWN_MARKERS = 20_000
+"""Of each stage in a bucket, so many stay in memory: about 10 MB."""
 
 
 class Artifact:
@@ -236,6 +238,7 @@ class Artifact:
 
     def set_aside(self) -> None:
         """Move the folder out of the way, into the run's `.replaced`, so that the stage starts anew."""
+        self.shards.known.clear()
         if self.folder.exists():
             bin_folder = self.folder.parent / ".replaced"
             bin_folder.mkdir(exist_ok=True)
@@ -377,6 +380,15 @@ class Shards:
     def __init__(self, folder: Place) -> None:
         self.folder = as_place(folder)
         self.at_hand: dict[int, tuple[Marker, bytes | None]] = {}  # see `each_shard`
+        self.known: dict[int, Marker] = {}  # see `remember`
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"known": {}}  # a worker may outlive the run that has sent it
+
+    def remember(self, index: int, marker: Marker) -> None:
+        """Keep a marker that was seen under the run's lock: else more than half of a bucket's reads are of markers."""
+        if isinstance(self.folder, Bucket) and not marker.failures and len(self.known) < KNOWN_MARKERS:
+            self.known[index] = marker
 
     def committed(self) -> set[int]:
         """Indices of the shards that are done."""
@@ -415,7 +427,9 @@ class Shards:
                 undo.callback(self._drop_unless_committed, index, data)
             write_new(data, buffer.to_pybytes())
             check()
-            if not create(self._marker(index), json.dumps(asdict(marker), ensure_ascii=False).encode()):
+            if create(self._marker(index), json.dumps(asdict(marker), ensure_ascii=False).encode()):
+                self.remember(index, marker)
+            else:
                 data.unlink(missing_ok=True)
             undo.pop_all()
 
@@ -433,6 +447,8 @@ class Shards:
         Raises:
             ArtifactError: not committed, damaged, or another version's.
         """
+        if known := self.known.get(index):
+            return known
         path = self._marker(index)
         try:
             data = read_json(path)
@@ -480,6 +496,7 @@ class Shards:
 
     def damage(self, index: int) -> str:
         """What is wrong with a committed shard, by its whole content, and with which file; "" where nothing is."""
+        self.known.pop(index, None)
         try:
             marker = self.marker(index)
         except ArtifactError as error:
@@ -496,6 +513,7 @@ class Shards:
 
     def forget(self, indices: Collection[int]) -> None:
         """Take these shards back, so that they are computed anew."""
+        self.known.clear()
         for index in indices:
             # Its data file is a stray, cleared when the stage is committed.
             self._marker(index).unlink(missing_ok=True)
@@ -568,4 +586,4 @@ class AmendedShards(Shards):
 
 def as_written(artifact: Artifact) -> Artifact:
     """The same folder with its rows as the stage itself wrote them."""
-    return Artifact(artifact.folder)
+    return Artifact(artifact.folder) if isinstance(artifact, Amended) else artifact

@@ -66,6 +66,7 @@ class StageCount:
         shards = self.artifact.shards
         for index, marker in shards.markers(sorted(shards.committed() - self.tally.files.keys())):
             self.tally.add(index, marker)
+            shards.remember(index, marker)
             self.longest = max(self.longest, marker.seconds)
             for failure in marker.failures:
                 self.reasons[failure.reason] += 1
