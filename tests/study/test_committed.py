@@ -1,4 +1,4 @@
-"""The study that the repository holds: whole, and its page and tables are what its numbers say."""
+"""The studies that the repository holds: whole, and their pages and tables are what their numbers say."""
 
 from __future__ import annotations
 
@@ -17,15 +17,19 @@ ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "jobs" / "studies" / "sentiment"
 
 
-@pytest.fixture(scope="module")
-def found() -> StudyResults:
-    return restored(FOLDER / "study.json", [])
+@pytest.fixture(scope="module", params=["sentiment", "losses"])
+def found(request) -> StudyResults:
+    return restored(FOLDER.with_name(request.param) / "study.json", [])
 
 
 def test_every_row_is_measured_with_every_seed(found):
     measured = {(result.row, result.seed) for result in found.results}
     assert measured == {(row, seed) for row in found.config.all_rows for seed in found.config.seeds}
     assert len(found.config.seeds) >= 3
+
+
+def test_the_proxy_is_as_good_as_the_papers_comparison_needs():
+    found = restored(FOLDER / "study.json", [])
     low, high = PROXY_RANGE
     assert low <= found.proxy["accuracy"] <= high
     assert set(found.pairs) >= {"rso-sigmoid_norm", "sft-sigmoid_norm", "direct-sigmoid_norm"}
@@ -33,11 +37,11 @@ def test_every_row_is_measured_with_every_seed(found):
 
 def test_its_configuration_is_the_shipped_one(found, monkeypatch):
     monkeypatch.chdir(ROOT)
-    shipped = load_config(ROOT / "jobs" / "configs" / "study" / "sentiment.yaml", [], StudyConfig)
+    shipped = load_config(ROOT / "jobs" / "configs" / "study" / f"{found.config.name}.yaml", [], StudyConfig)
     assert found.config.model_dump(exclude={"runs_dir"}) == shipped.model_dump(exclude={"runs_dir"})
 
 
-def test_its_readme_says_what_the_tables_say(found):
+def test_its_readme_says_what_the_tables_say():
     """Its win rates with their intervals, and how many of the pairs the gold reward agrees with."""
     lines = re.findall(
         r"^\| .+ \| (\d.*)% (\[.+\]) \| (\d+)% of ([\d,]+) \|$", (FOLDER / "README.md").read_text(), re.M
@@ -53,12 +57,13 @@ def test_its_readme_says_what_the_tables_say(found):
 
 def test_page_and_tables_are_made_from_its_numbers(found, tmp_path):
     write(found, tmp_path)
+    folder = FOLDER.with_name(found.config.name)
     for name in ("tables.md", "study.html"):
-        assert (tmp_path / name).read_text(encoding="utf-8") == (FOLDER / name).read_text(encoding="utf-8"), (
+        assert (tmp_path / name).read_text(encoding="utf-8") == (folder / name).read_text(encoding="utf-8"), (
             name
         )
     assert json.loads((tmp_path / "study.json").read_text()) == nearly(
-        json.loads((FOLDER / "study.json").read_text())
+        json.loads((folder / "study.json").read_text())
     )
 
 
