@@ -29,8 +29,8 @@ class BucketError(RayflowError):
     """A bucket does not answer, or refuses. No `ArtifactError`: what cannot be read just now is not damaged."""
 
 
-AWAY = (OSError, ArtifactError, BucketError)
-"""What storage raises that may come back."""
+STORAGE_ERRORS = (OSError, ArtifactError, BucketError)
+"""Storage raises these while it is away; who only watches it tries again later."""
 
 
 class StageError(RayflowError):

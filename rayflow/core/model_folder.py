@@ -103,7 +103,7 @@ def small_files(model: str) -> Path:
     )
 
 
-def described(model: str) -> str:
+def without_weights(model: str) -> str:
     """As `loadable`, for who reads no weights."""
     return str(small_files(model)) if is_url(resolve_model(model)) else loadable(model)
 
@@ -315,7 +315,7 @@ def load_tokenizer(model: str) -> Any:
     """
     from transformers import AutoTokenizer
 
-    path = described(model)
+    path = without_weights(model)
     try:
         return AutoTokenizer.from_pretrained(
             path, trust_remote_code=False, local_files_only=not is_hub_id(path)
@@ -352,7 +352,7 @@ def read_config(model: str) -> Any:
     """
     from transformers import AutoConfig
 
-    path = described(base_of(model) or model)
+    path = without_weights(base_of(model) or model)
     try:
         return AutoConfig.from_pretrained(path, trust_remote_code=False, local_files_only=not is_hub_id(path))
     except (OSError, ValueError) as error:

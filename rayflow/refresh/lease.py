@@ -22,7 +22,7 @@ from rayflow.core.files import read_json, write_json
 from rayflow.core.periodic import every
 from rayflow.core.place import Place
 from rayflow.core.processes import is_alive, is_gone, this_process
-from rayflow.errors import AWAY, BusyError, LeaseError
+from rayflow.errors import STORAGE_ERRORS, BusyError, LeaseError
 from rayflow.refresh.folder import create_json, numbers
 
 KEPT = 3
@@ -112,7 +112,7 @@ class Lease:
                 self.renew()
             except LeaseError:
                 return False  # `check` says so to whoever does the work
-            except AWAY:
+            except STORAGE_ERRORS:
                 pass  # storage may come back before the lease runs out
             return True
 
@@ -120,7 +120,7 @@ class Lease:
             with every(self._seconds / 4, beat, "lease"):
                 yield self
         finally:
-            with suppress(*AWAY):  # it runs out by itself, and what was done stands
+            with suppress(*STORAGE_ERRORS):  # it runs out by itself, and what was done stands
                 self.release()
 
     def _outwait(self, say: Callable[[str], None]) -> None:

@@ -171,7 +171,7 @@ def write_report(data: ReportData, folder: Place | str) -> Place:
         folder: where the files go; made if needed.
 
     Returns:
-        Place of the page.
+        The page's path.
     """
     return write_page(as_place(folder), render(data), summary(data))
 

@@ -70,7 +70,7 @@ class Study:
         }
 
     @property
-    def has_proxies(self) -> bool:
+    def proxies_are_made(self) -> bool:
         """Whether the preferences and all reward models are made."""
         trained = (build_reward_plan(each).artifacts["train"] for each in self.proxies().values())
         return not self.config.parts.proxy or (
@@ -197,7 +197,8 @@ class Study:
         Raises:
             ConfigError: one of them cannot be used.
         """
-        parts, _ = self.parts(), self.proxies()
+        self.proxies()
+        parts = self.parts()
         if unread := [text for text in self.overrides if text.partition(".")[0] not in parts]:
             raise ConfigError(f"{unread[0]}: this study has only the parts {' and '.join(parts)}.")
         for name in self.config.all_rows:

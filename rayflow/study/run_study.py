@@ -211,7 +211,7 @@ def check_results(study: Study) -> None:
     Raises:
         ArtifactError: see `check_result`.
     """
-    if not study.has_proxies:
+    if not study.proxies_are_made:
         return
     known = known_words(study)
     for name in study.config.all_rows:
@@ -302,7 +302,7 @@ def dry_run(study: Study, console: Console) -> None:
     Raises:
         RayflowError: see `preflight`; also for a row that was measured with another configuration.
     """
-    config, made = study.config, study.has_proxies
+    config, made = study.config, study.proxies_are_made
     first = build_run_plan(study.preferences() if config.parts.proxy else study.base())
     preflight(first, only=stages_of_parts(first, until="select"))
     check_results(study)

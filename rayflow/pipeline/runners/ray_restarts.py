@@ -20,7 +20,7 @@ import ray
 
 from rayflow.core.place import Place
 from rayflow.core.signals import interrupt_main_thread, interrupted_by_ourselves
-from rayflow.errors import AWAY, StageError
+from rayflow.errors import STORAGE_ERRORS, StageError
 from rayflow.pipeline.runners.ray_room import machines
 from rayflow.pipeline.runners.ray_watch import shards_done
 from rayflow.pipeline.stages.base import ShardWorker
@@ -52,7 +52,7 @@ def without_lost_machines(workers: Sequence[ShardWorker], logs: Place) -> Iterat
     def watch() -> None:
         progress, since = None, 0.0
         while not stop.wait(LOOK_S):
-            with contextlib.suppress(*AWAY, ray.exceptions.RayError):
+            with contextlib.suppress(*STORAGE_ERRORS, ray.exceptions.RayError):
                 alive = machines()
                 hosts: set[str] = set()
                 for path in set(_actors(workers, logs)) - before:

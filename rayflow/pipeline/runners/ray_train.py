@@ -36,7 +36,7 @@ from rayflow.core.periodic import every
 from rayflow.core.place import Place, as_place, delete, poll_seconds
 from rayflow.core.secrets import unseal
 from rayflow.errors import (
-    AWAY,
+    STORAGE_ERRORS,
     ArtifactError,
     ConfigError,
     DataError,
@@ -238,7 +238,7 @@ def _worker(config: dict[str, Any]) -> None:
     keep = job.options.keep_checkpoints
     store = BucketStore(folder, keep, backend, _PREFIX) if isinstance(folder, Bucket) else RayStore(folder)
     with LogFile(_logs(job) / f"worker-{rank}.log") as log, logs_to(log):
-        train(job, backend, Growing(store, *config["missing"]))
+        train(job, backend, GrowingStore(store, *config["missing"]))
 
 
 class MoreRoomError(Exception):
@@ -317,12 +317,12 @@ def _tail(path: Place, on_progress: Callable[[Metrics], None] | None) -> Iterato
                 seen = int(metrics["step"])
                 on_progress(metrics)
 
-    with every(poll_seconds(path, _POLL_S), report, "training", at_end=True, forgive=AWAY):
+    with every(poll_seconds(path, _POLL_S), report, "training", at_end=True, forgive=STORAGE_ERRORS):
         yield
 
 
 @dataclass
-class Growing:
+class GrowingStore:
     """A `CheckpointStore` around another, for a group that may have lost workers.
 
     Attributes:

@@ -33,7 +33,7 @@ from rayflow.core.periodic import every
 from rayflow.core.place import Place, poll_seconds
 from rayflow.core.rows import Accepted, Scores
 from rayflow.core.signals import interrupt_main_thread
-from rayflow.errors import AWAY, StageError
+from rayflow.errors import STORAGE_ERRORS, StageError
 from rayflow.pipeline.stages.base import ShardWorker, Work
 from rayflow.pipeline.storage.folders import run_name
 from rayflow.training.metrics import Metrics
@@ -110,7 +110,7 @@ def _state_of(state: Callable[[], str], minutes: float, logs: Place) -> tuple[st
     try:
         what = state()
         return what.splitlines()[0], f"is in {_write_state(what, minutes, logs)}"
-    except AWAY as error:
+    except STORAGE_ERRORS as error:
         return "the run", f"could not be written down ({error})"
 
 
@@ -123,7 +123,7 @@ def _watch(
     while not stop.wait(min(_POLL_S, 60 * minutes / 4)):
         now = seen
         # Storage that does not answer has made no progress either.
-        with contextlib.suppress(*AWAY):
+        with contextlib.suppress(*STORAGE_ERRORS):
             now = progress()
         if now != seen:
             seen, since = now, time.monotonic()
@@ -252,7 +252,7 @@ def watched_queues(workers: Sequence[ShardWorker]) -> Iterator[None]:
         "queues",
         rest=20,
         at_end=True,
-        forgive=AWAY,
+        forgive=STORAGE_ERRORS,
     ):
         yield
 

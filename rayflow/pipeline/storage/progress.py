@@ -23,7 +23,7 @@ from rayflow.core.files import read_json, replacing
 from rayflow.core.periodic import every
 from rayflow.core.place import Place, poll_seconds
 from rayflow.core.words import clock
-from rayflow.errors import AWAY, ArtifactError, RayflowError, StageError
+from rayflow.errors import STORAGE_ERRORS, ArtifactError, RayflowError, StageError
 from rayflow.pipeline.storage.artifact import Artifact, Tally
 from rayflow.sources.read import DROPPED
 
@@ -126,7 +126,7 @@ class ProgressMonitor:
         """Show progress until the block ends."""
         # Listing very many shards may take a while, and storage may come back: the brake must not end with one miss.
         poll = poll_seconds(self._counts[0].artifact.folder, POLL_SECONDS)
-        with self._bars, every(poll, self.refresh, "progress", rest=20, at_end=True, forgive=AWAY):
+        with self._bars, every(poll, self.refresh, "progress", rest=20, at_end=True, forgive=STORAGE_ERRORS):
             yield
 
     def check(self, max_failed_fraction: float) -> None:
