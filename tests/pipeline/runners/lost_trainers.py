@@ -16,11 +16,21 @@ from pathlib import Path
 from rayflow.training.options import ChoiceOptions
 
 
-def wait_for(path: Path) -> None:
+def wait_until(happened, what) -> None:
     until = time.monotonic() + 240
-    while not path.exists():
-        assert time.monotonic() < until, path
+    while not happened():
+        assert time.monotonic() < until, what
         time.sleep(0.1)
+
+
+def wait_for(path: Path) -> None:
+    wait_until(path.exists, path)
+
+
+def all_are_placed() -> bool:
+    from ray.util import placement_group_table
+
+    return all(place["state"] != "PENDING" for place in placement_group_table().values())
 
 
 @dataclasses.dataclass(frozen=True)
@@ -73,6 +83,8 @@ def main(folder: Path) -> None:
             cluster.remove_node(trainers[1], allow_graceful=False)
             wait_for(seen / "3-1")
             cluster.add_node(num_cpus=1, resources={"trainer": 1})
+            # Ray tries a waiting place about once a second, and this training has only one checkpoint left to grow at.
+            wait_until(all_are_placed, "a place on the new machine")
             (seen / "another").touch()
             result = training.result()
         evaluations = [path.name for path in sorted(seen.glob("*-*"), key=lambda p: p.stat().st_mtime_ns)]
