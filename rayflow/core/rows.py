@@ -39,12 +39,18 @@ THINKING = "thinking"
 
 def cut_short(finish_reasons: Sequence[str]) -> np.ndarray:
     """[n] bool, which of n responses were cut at max_tokens, by how each ended (see `Candidates`)."""
-    return np.array([reason == "length" for reason in finish_reasons], dtype=bool)
+    return _ended_by("length", finish_reasons)
 
 
 def never_answered(finish_reasons: Sequence[str]) -> np.ndarray:
     """[n] bool, which of n responses ended, or were cut, in their thoughts."""
-    return np.array([reason == THINKING for reason in finish_reasons], dtype=bool)
+    return _ended_by(THINKING, finish_reasons)
+
+
+def _ended_by(reason: str, finish_reasons: Sequence[str]) -> np.ndarray:
+    if reason not in finish_reasons:
+        return np.zeros(len(finish_reasons), bool)
+    return np.array([each == reason for each in finish_reasons], dtype=bool)
 
 
 @dataclass(frozen=True, kw_only=True)

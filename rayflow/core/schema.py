@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import MISSING, fields
 from functools import cache
+from itertools import chain, compress
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 import numpy as np
@@ -62,17 +63,18 @@ def _encode(values: Sequence[Any], kind: pa.DataType) -> pa.Array:
     if not pa.types.is_list(kind):
         return pa.array(values, type=kind)
     inner = kind.value_type
-    offsets = np.concatenate([[0], np.cumsum([len(value) for value in values], dtype=np.int64)])
+    lengths = list(map(len, values))
+    offsets = np.concatenate([[0], np.cumsum(lengths, dtype=np.int64)])
     if offsets[-1] > _MOST:
         raise StageError(
             f"One shard's column would hold {offsets[-1]:,} values in its lists, and {_MOST:,} is the most. Lower "
             "compute.shard_size."
         )
     if _is_number(inner):
-        arrays = [np.asarray(value) for value in values if len(value)]  # an empty list's dtype says nothing
+        arrays = list(compress(values, lengths))  # an empty list's dtype says nothing
         flat = pa.array(np.concatenate(arrays) if arrays else (), type=inner)
     else:
-        flat = _encode([item for value in values for item in value], inner)
+        flat = _encode(list(chain.from_iterable(values)), inner)
     return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), flat, type=kind)
 
 
@@ -103,6 +105,9 @@ def _decode(column: pa.Array | pa.ChunkedArray) -> list[Any]:
     if pa.types.is_list(inner):
         nested = _decode(column.values)
         return [tuple(nested[a:b]) for a, b in spans]
+    if pa.types.is_string(inner):  # `to_pylist` makes an Arrow object of every text first
+        texts = column.values.to_numpy(zero_copy_only=False).tolist()
+        return [tuple(texts[a:b]) for a, b in spans]
     return [tuple(value) for value in column.to_pylist()]
 
 

@@ -133,18 +133,14 @@ class FakeEngine:
         fitting = (np.cumsum(sizes[picks], axis=1) < limit).sum(axis=1)  # "<": one token is left for EOS
         counts = np.maximum(np.minimum(wanted, fitting), 1)
         stopped = (counts == wanted) & (fitting >= 1)
-        rows = [
-            [words[word] for word in row[:size]]
-            for row, size in zip(picks.tolist(), counts.tolist(), strict=True)
-        ]
-        texts = [" ".join(row) for row in rows]
-        responses = tuple([before_stop(text, sampling.stop) for text in texts])
-        halted = np.array([len(cut) < len(text) for cut, text in zip(responses, texts, strict=True)])
-        if halted.any():
-            counts, stopped = (
-                np.array([_num_until_stop(row, sampling.stop) for row in rows]),
-                stopped & ~halted,
-            )
+        drawn = np.array(words, object)[picks].tolist()
+        rows = [row[:size] for row, size in zip(drawn, counts.tolist(), strict=True)]
+        responses, halted = tuple(map(" ".join, rows)), np.zeros(n, bool)
+        if sampling.stop:
+            texts, responses = responses, tuple([before_stop(text, sampling.stop) for text in responses])
+            halted = np.array([len(cut) < len(text) for cut, text in zip(responses, texts, strict=True)])
+            counts = np.array([_num_until_stop(row, sampling.stop) for row in rows])
+            stopped &= ~halted
         within = np.arange(picks.shape[1]) < counts[:, None]
         logprobs = (log_p[picks] * within).sum(axis=1) + (counts - 1) * np.log1p(-stop)
         logprobs += np.where(stopped, np.log(stop), 0.0)
@@ -170,8 +166,9 @@ class FakeEngine:
         flat = sizes.reshape(-1)
         begins = np.cumsum(flat) - flat
         ids = table[np.arange(flat.sum()) + np.repeat(starts[pieces.reshape(-1)] - begins, flat)]
-        ends = np.cumsum(sizes.sum(axis=1)).tolist()
-        return tuple([ids[a : min(a + limit, b)] for a, b in zip([0, *ends], ends, strict=False)])
+        firsts = begins[:: end + 1]
+        ends = firsts + np.minimum(sizes.sum(axis=1), limit)
+        return tuple([ids[a:b] for a, b in zip(firsts.tolist(), ends.tolist(), strict=True)])
 
     @cached_property
     def _vocabulary(self) -> tuple[tuple[str, ...], list[list[int]], list[list[int]], np.ndarray, np.ndarray]:

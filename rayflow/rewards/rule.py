@@ -82,33 +82,42 @@ class RuleReward:
         """
         if self._function is None:
             self.setup()
-        return np.array([self._score_one(prompt, i, text) for i, text in enumerate(responses)], np.float64)
+        values: dict[str, Any] = {"prompt": prompt.text, "target": prompt.target}
+        reads_turns = "messages" in self._call.args + self._call.named
+        rewards = []
+        for index, response in enumerate(responses):
+            values["response"] = response
+            if reads_turns:  # a copy each time: the function may change it
+                values["messages"] = [dict(turn) for turn in prompt.messages or ()]
+            rewards.append(self._score_one(prompt, index, values))
+        return np.array(rewards, np.float64)
 
-    def _score_one(self, prompt: Prompt, index: int, response: str) -> float:
-        values = {"prompt": prompt.text, "response": response, "target": prompt.target}
-        values["messages"] = [
-            dict(turn) for turn in prompt.messages or ()
-        ]  # a copy: the function may change it
-        args, named = (
-            [values[name] for name in self._call.args],
-            {name: values[name] for name in self._call.named},
-        )
-        where = f"reward function '{self.options.function}' on response {index} of prompt {prompt.prompt_id}"
+    def _where(self, prompt: Prompt, index: int) -> str:
+        return f"reward function '{self.options.function}' on response {index} of prompt {prompt.prompt_id}"
+
+    def _score_one(self, prompt: Prompt, index: int, values: dict[str, Any]) -> float:
+        args = map(values.get, self._call.args)
+        named = {name: values[name] for name in self._call.named} if self._call.named else {}
         try:
             value = self._function(*args, **named)
         except RayflowError:  # already says what to do, such as a package to install
             raise
         except Exception as error:  # the user's code may raise anything; the row fails with its words
-            raise RewardError(f"{where} raised {type(error).__name__}: {error}") from error
+            raise RewardError(
+                f"{self._where(prompt, index)} raised {type(error).__name__}: {error}"
+            ) from error
         try:
-            if isinstance(value, str | bytes):
+            if isinstance(value, (str, bytes)):
                 raise TypeError
             return float(value)
         except (TypeError, ValueError):
-            raise RewardError(f"{where} returned {value!r:.80}, which is not a number.") from None
+            raise RewardError(
+                f"{self._where(prompt, index)} returned {value!r:.80}, which is not a number."
+            ) from None
         except OverflowError:  # its digits are not shown: Python refuses to write out thousands of them
             raise RewardError(
-                f"{where} returned {type(value).__name__} too large for a float: return a number below 1.8e308."
+                f"{self._where(prompt, index)} returned {type(value).__name__} too large for a float: "
+                "return a number below 1.8e308."
             ) from None
 
 

@@ -228,7 +228,7 @@ def _checked(pairs: Any, accepted: np.ndarray) -> np.ndarray:
         DataError: a rule of someone's own made others, such as places among the accepted.
     """
     made = np.asarray(pairs).reshape(-1, 2) if np.size(pairs) else np.empty((0, 2), np.int32)
-    if not np.isin(made, accepted).all():
+    if not set(made.ravel().tolist()) <= set(accepted.tolist()):
         raise DataError(
             f"the pairing rule made the pairs {made.tolist()!r:.200}, and accepted are the candidates "
             f"{accepted.tolist()!r:.200}: a pair is two of these numbers, not two places among them"

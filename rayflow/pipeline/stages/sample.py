@@ -144,7 +144,7 @@ class SampleStage(ShardStage):
 
     def count_tokens(self, rows: Sequence[Candidates]) -> int:
         """Generated tokens."""
-        return sum(len(ids) for row in rows for ids in row.token_ids)
+        return sum(sum(map(len, row.token_ids)) for row in rows)
 
     def close(self) -> None:
         """Stop the engine."""
