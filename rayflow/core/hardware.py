@@ -175,6 +175,13 @@ def cores_to_share() -> list[int]:
     return cores if len(cores) <= _SMALL_MACHINE else []
 
 
+def compute_on_all_cores() -> None:
+    """Give torch, if it is loaded, all cores of a small machine, where Ray has allowed this worker one thread."""
+    torch, cores = sys.modules.get("torch"), cores_to_share()
+    if torch is not None and cores and torch.get_num_threads() == 1:
+        torch.set_num_threads(len(cores))
+
+
 @cache
 def keep_freed_memory() -> None:
     """For this process, from now on; nothing where the C library is not glibc or the user has tuned it."""

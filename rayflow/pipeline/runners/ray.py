@@ -8,6 +8,7 @@ worker costs the shards that it held.
 On a laptop a sampler has every core busy. A scorer with a thread of its own would take one from it half of
 the time, for which the sampler's other threads wait as well, and would be alone on one core when the sampler
 is done. So workers that ask for less than a core compute on all idle cores, behind the others.
+The only worker of a step takes all cores too.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ import ray
 from rayflow import errors
 from rayflow.config import ComputeOptions, PoolOptions
 from rayflow.config.run import WorkerRange
-from rayflow.core.hardware import cores_to_share, gpu_to_itself, hide_gpus
+from rayflow.core.hardware import compute_on_all_cores, cores_to_share, gpu_to_itself, hide_gpus
 from rayflow.core.hidden_packages import hide_broken_packages
 from rayflow.core.secrets import unseal
 from rayflow.core.signals import raise_when_terminated
@@ -333,7 +334,7 @@ _REFUSALS = (errors.ConfigError, errors.DataError, errors.ModelError, errors.Mis
 class ShardActor:
     """Holds a stage's model, and takes several shards at once into it."""
 
-    def __init__(self, worker: ShardWorker, restarts: Restarts, folder: str) -> None:
+    def __init__(self, worker: ShardWorker, restarts: Restarts, folder: str, alone: bool) -> None:
         unseal()  # a bucket's credentials may be among the secrets
         # Two machines may have a process of this number. In a bucket one's log would replace the other's.
         host = f"{socket.gethostname()}-" if isinstance(restarts.logs, Bucket) else ""
@@ -347,7 +348,7 @@ class ShardActor:
             self._refused = error
             return
         _begin(worker, folder)
-        self._worker = worker
+        self._worker, self._alone = worker, alone
         self._behind = leaves_cores_to_others(worker.stage.pool)
         try:
             with gpu_to_itself(worker.stage.pool.num_gpus):
@@ -364,6 +365,8 @@ class ShardActor:
             raise self._refused
         if self._behind:
             leave_cores_to_others()
+        elif self._alone:
+            compute_on_all_cores()
         try:
             for index in batch["shard"]:
                 owner, own = self._worker.owner(int(index))
@@ -452,8 +455,9 @@ def _run_pipeline(
     context.print_on_execution_start = False
     context.max_consecutive_actor_init_deaths = options.max_restarts
     data = ray.data.from_items([{"shard": index} for index in shards], override_num_blocks=len(shards))
+    alone = is_alone([worker.stage.pool for worker in workers if worker.stage.actor])
     for worker in workers:
-        data = _add(data, worker, options)
+        data = _add(data, worker, options, alone)
     try:
         with (
             watched_queues(workers),
@@ -470,7 +474,9 @@ def _run_pipeline(
         raise explain(error, workers, options.logs) from error
 
 
-def _add(data: ray.data.Dataset, worker: ShardWorker, options: StreamOptions) -> ray.data.Dataset:
+def _add(
+    data: ray.data.Dataset, worker: ShardWorker, options: StreamOptions, alone: bool
+) -> ray.data.Dataset:
     stage = worker.stage
     pool = stage.pool
     resources: dict[str, Any] = {"num_cpus": pool.num_cpus, "num_gpus": pool.num_gpus}
@@ -490,6 +496,7 @@ def _add(data: ray.data.Dataset, worker: ShardWorker, options: StreamOptions) ->
             "worker": worker,
             "restarts": Restarts(options.logs, options.max_restarts),
             "folder": os.getcwd(),
+            "alone": alone,
         },
         # As is by default; but an argument that tasks do not have keeps Ray Data from running the tasks before an
         # actor inside of it, where they would hold up its other shards.
@@ -577,8 +584,12 @@ def leave_cores_to_others() -> None:
         os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     except OSError:
         return
-    if (torch := sys.modules.get("torch")) is not None and torch.get_num_threads() == 1:
-        torch.set_num_threads(len(cores_to_share()))
+    compute_on_all_cores()
+
+
+def is_alone(pools: Sequence[PoolOptions]) -> bool:
+    """Whether the pools of a step are one worker without a GPU, beside which a laptop's other cores would idle."""
+    return sum(pool.most_workers for pool in pools) == 1 and not any(pool.num_gpus for pool in pools)
 
 
 def work_in(folder: str) -> None:

@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any
 
 from rayflow.core.bucket import Bucket
 from rayflow.core.files import read_json, sync, write_json
-from rayflow.core.hardware import NO_GPUS
+from rayflow.core.hardware import NO_GPUS, compute_on_all_cores
 from rayflow.core.hidden_packages import hide_broken_packages
 from rayflow.core.log_file import LogFile
 from rayflow.core.periodic import every
@@ -235,6 +235,8 @@ def _worker(config: dict[str, Any]) -> None:
     _hosts_path(job).mkdir(parents=True, exist_ok=True)
     (_hosts_path(job) / str(rank)).write_text(ray.get_runtime_context().get_node_id())
     backend, folder = DeepSpeedBackend(), config["checkpoints"]
+    if backend.world_size == 1 and not ray.get_gpu_ids():
+        compute_on_all_cores()
     keep = job.options.keep_checkpoints
     store = BucketStore(folder, keep, backend, _PREFIX) if isinstance(folder, Bucket) else RayStore(folder)
     with LogFile(_logs(job) / f"worker-{rank}.log") as log, logs_to(log):

@@ -10,7 +10,8 @@ import pytest
 import torch
 
 from rayflow.config.run import PoolOptions
-from rayflow.pipeline.runners.ray import leave_cores_to_others, leaves_cores_to_others
+from rayflow.core.hardware import compute_on_all_cores
+from rayflow.pipeline.runners.ray import is_alone, leave_cores_to_others, leaves_cores_to_others
 
 
 @pytest.mark.parametrize(
@@ -67,3 +68,26 @@ def test_where_it_is_not_allowed_nothing_changes(
     monkeypatch.setattr(os, "sched_setscheduler", refused)
     in_a_thread(leave_cores_to_others)
     assert one_thread == []
+
+
+@pytest.mark.parametrize(
+    ("pools", "expected"),
+    [
+        ([{}], True),
+        ([{}, {}], False),
+        ([{"num_workers": {"min": 1, "max": 2}}], False),
+        ([{"num_gpus": 1}], False),
+    ],
+)
+def test_only_one_worker_without_a_gpu_has_a_step_to_itself(pools, expected):
+    assert is_alone([PoolOptions(**pool) for pool in pools]) is expected
+
+
+@pytest.mark.parametrize(("cores", "threads", "told"), [(8, 1, [8]), (9, 1, []), (8, 2, [])])
+def test_a_large_machine_and_a_share_of_several_cores_are_left_alone(
+    monkeypatch, one_thread, cores, threads, told
+):
+    monkeypatch.setattr(os, "sched_getaffinity", lambda _: set(range(cores)))
+    monkeypatch.setattr(torch, "get_num_threads", lambda: threads)
+    compute_on_all_cores()
+    assert one_thread == told
