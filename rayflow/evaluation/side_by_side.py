@@ -7,7 +7,7 @@ in swapped order. Source: RSO, arXiv:2309.06657, section 4 (8 verdicts, 4 of the
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -157,13 +157,50 @@ def side_by_side(
     )
 
 
+@dataclass(frozen=True)
+class Agreement:
+    """Which way a judge leans, both orders together, on the items that a reward tells apart.
+
+    Attributes:
+        same, even, other: items on which it leans as the reward does, neither way, and the other way.
+    """
+
+    same: int
+    even: int
+    other: int
+
+
+def agreement(
+    rows: Iterable[SideBySideVerdicts], rewards: Mapping[str, tuple[np.ndarray, np.ndarray]]
+) -> Agreement:
+    """Count the items that have a verdict in both orders and two different rewards.
+
+    Args:
+        rows: the judge's verdicts.
+        rewards: of the policy's and the baseline's responses, by prompt; a prompt may be missing.
+    """
+    counts: Counter[float] = Counter()
+    for row in rows:
+        if row.prompt_id in rewards:
+            policy, baseline = (side[: row.num_items] for side in rewards[row.prompt_id])
+            leans = order_means(*_by_item(row)).mean(axis=1)
+            told = ~np.isnan(leans) & (policy != baseline)
+            counts.update((decide(leans, 0.0, "distance") * np.sign(policy - baseline))[told].tolist())
+    return Agreement(counts[1], counts[0], counts[-1])
+
+
+def _by_item(row: SideBySideVerdicts) -> tuple[np.ndarray, np.ndarray]:
+    """Verdicts [m, v], and which of the v were asked with the two swapped."""
+    shape = row.num_items, -1
+    return row.judge_verdicts.reshape(shape), row.judge_swapped.reshape(shape)[0].astype(bool)
+
+
 def _tally(rows: Sequence[SideBySideVerdicts], threshold: float) -> tuple[np.ndarray, dict[str, int]]:
     """Means of `_columns` for each prompt that has an item with a score, and what was counted on the way."""
     columns: list[np.ndarray] = []
     counts: Counter[str] = Counter()
     for row in rows:
-        verdicts = row.judge_verdicts.reshape(row.num_items, -1)
-        swapped = row.judge_swapped.reshape(row.num_items, -1)[0].astype(bool)
+        verdicts, swapped = _by_item(row)
         means = order_means(verdicts, swapped)
         means = means[~np.isnan(means).any(axis=1)]
         lost = np.isnan(verdicts)

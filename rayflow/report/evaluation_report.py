@@ -16,9 +16,16 @@ from rayflow.core.place import Place
 from rayflow.core.rows import Answers
 from rayflow.core.stats import excludes_half
 from rayflow.evaluation.measures import Measures
+from rayflow.evaluation.side_by_side import Agreement, SideBySide, agreement
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
-from rayflow.pipeline.stages.measure import MeasureStage, PlainSamples, answered_rows, judged_rows
+from rayflow.pipeline.stages.measure import (
+    MeasureStage,
+    PlainSamples,
+    answered_rows,
+    judged_rows,
+    verdict_rows,
+)
 from rayflow.report.charts import Figure, Layer, overlaid
 from rayflow.report.page import (
     Card,
@@ -50,7 +57,6 @@ from rayflow.report.win_rate import (
 if TYPE_CHECKING:
     from rayflow.evaluation.divergence import Divergence
     from rayflow.evaluation.measures import RewardMeasure
-    from rayflow.evaluation.side_by_side import SideBySide
     from rayflow.evaluation.win_rate import WinRate
 
 
@@ -84,6 +90,7 @@ class EvaluationReport(JobReport):
         sampling: how both sides answer.
         rewards: what each reward is, by its name.
         judge: what compares side by side; "" for none.
+        agreements: of the judge with each reward, by its name.
         measures: the numbers; None while they are not there.
         values: rewards of both sides, by the reward's name.
         lengths: tokens of both sides, without thoughts.
@@ -100,6 +107,7 @@ class EvaluationReport(JobReport):
     sampling: str
     rewards: Mapping[str, str]
     judge: str = ""
+    agreements: Mapping[str, Agreement] = field(default_factory=dict)
     measures: Measures | None = None
     values: Mapping[str, Sides] = field(default_factory=dict)
     lengths: Sides | None = None
@@ -122,12 +130,14 @@ def content(data: EvaluationReport) -> dict[str, Any]:
     Returns:
         What `page.summary_of` adds, and `policy`, `baseline`, `sft`, `prompts`, `sampling`, `reward_titles`, `judge`,
         `policy_cut` and `baseline_cut` (shares of the responses that were cut at max_tokens; null for given ones),
-        `policy_thought_tokens` and `baseline_thought_tokens` (means; null for a side that does not think); of
+        `policy_thought_tokens` and `baseline_thought_tokens` (means; null for a side that does not think),
+        `judge_agreement` (an `Agreement` by each reward's name); of
         `rayflow.evaluation.measures.Measures` the fields `rewards`, `diversity`, `kl` and `side_by_side`.
     """
     names = ("policy", "baseline", "sft", "prompts", "sampling", "judge", "policy_cut", "baseline_cut")
     found = asdict(data.measures) if data.measures else dict.fromkeys(("rewards", "diversity", "kl"))
     own = {name: getattr(data, name) for name in names}
+    own["judge_agreement"] = {name: asdict(each) for name, each in data.agreements.items()}
     for side, thoughts in (("policy", data.policy_thoughts), ("baseline", data.baseline_thoughts)):
         own[f"{side}_thought_tokens"] = mean_thoughts(thoughts)
     return summary_of(
@@ -246,6 +256,14 @@ def collect(plan: Plan) -> EvaluationReport:
         sampling=_sampling(config),
         rewards={name: title_of(reward) for name, reward in config.rewards.items()},
         judge=f"{title_of(judge.judge)}, template {Path(judge.template).name}" if judge else "",
+        agreements={
+            name: agreement(
+                verdict_rows(plan.artifacts[stage.judged]),
+                {own.prompt_id: (own.rewards, other.rewards) for own, other in rows},
+            )
+            for name, rows in answers.items()
+            if stage.judged
+        },
         measures=_measures(plan.artifacts["measure"].manifest().extra["measures"]) if measured else None,
         values={name: _sides(rows, lambda row: row.rewards) for name, rows in answers.items()},
         lengths=_sides(first, lambda row: row.num_tokens) if first else None,

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from rayflow.core.rows import SideBySideVerdicts
 from rayflow.errors import DataError
-from rayflow.evaluation.side_by_side import decide, order_means, side_by_side
+from rayflow.evaluation.side_by_side import Agreement, agreement, decide, order_means, side_by_side
 
 A, B, SAME, NONE = 1.0, 0.0, 0.5, float("nan")
 """A judge's words, of which response it was shown first."""
@@ -109,3 +109,10 @@ def test_order_means_are_nan_where_nothing_was_said():
     found = order_means(np.array([[1.0, np.nan, 0.0, 1.0]]), np.array([False, False, True, True]))
     assert found.tolist() == [[1.0, 0.5]]
     assert np.isnan(order_means(np.array([[np.nan, 1.0]]), np.array([False, True]))[0, 0])
+
+
+def test_agreement_counts_items_that_the_reward_tells_apart_and_the_judge_has_seen_in_both_orders():
+    won, lost, biased, half_told = ([A], [B]), ([B], [A]), ([A], [A]), ([A], [NONE])
+    rows = [row("p", won, lost, lost, won, biased, biased, won, half_told), row("unscored", won)]
+    policy = np.array([1.0, -1, -2, -1, 1, -1, 0, 1, 5])  # one response more than was judged
+    assert agreement(rows, {"p": (policy, np.zeros(8))}) == Agreement(same=3, even=2, other=1)
