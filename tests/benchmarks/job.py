@@ -15,6 +15,8 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -23,9 +25,11 @@ import numpy as np
 import yaml
 
 from rayflow.config import RunConfig
+from rayflow.core.hardware import keep_freed_memory
 from rayflow.core.model_folder import load_tokenizer, resolve_model
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt
+from rayflow.core.vllm_settings import prepare_environment, use_all_cores
 from tests.benchmarks.fresh import in_fresh_process
 from tests.benchmarks.paired import compared
 from tests.benchmarks.trl_side import PAIRS_PER_PROMPT, SHAPES, Texts, TrlClock, words_of
@@ -43,6 +47,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--prompts-per-step", type=int, default=4)
     parser.add_argument("--padded-batch", type=int, default=16, help="texts that the script scores at once")
     parser.add_argument("--trl-batch", type=int, default=4, help="pairs that TRL trains on at once")
+    parser.add_argument("--train-workers", type=int, default=1, help="of rayflow")
     parser.add_argument("--repeats", type=int, default=1)
     parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu")
     parser.add_argument("--side", choices=("by-hand",), help=argparse.SUPPRESS)
@@ -53,6 +58,8 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     """Seconds of both sides, the ratio by hand / rayflow, and where the time of each goes."""
     if arguments.side:
         return by_hand(arguments)
+    if arguments.num_prompts <= arguments.prompts_per_step:
+        raise SystemExit("Training is timed between steps: --num-prompts must be above --prompts-per-step.")
     seconds: dict[str, list[float]] = {"rayflow": [], "by-hand": []}
     parts: dict[str, dict[str, float]] = {}
     with tempfile.TemporaryDirectory() as scratch:
@@ -66,6 +73,8 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
                 else:
                     parts[side] = in_fresh_process("by-hand", "--folder", scratch)["parts"]
                 seconds[side].append(time.monotonic() - begin)
+                parts[side]["starts and saving"] = seconds[side][-1] - sum(parts[side].values())
+                parts[side] = {name: round(value, 1) for name, value in parts[side].items()}
                 print(f"{side}: {seconds[side][-1]:.0f} s, {parts[side]}", file=sys.stderr)
     return {
         "shape": arguments.shape,
@@ -87,8 +96,11 @@ def prepare(arguments: argparse.Namespace, folder: Path) -> None:
     words, rng = words_of(load_tokenizer(arguments.model)), np.random.default_rng(0)
     prompts = ["".join(rng.choice(words, length)) for _ in range(arguments.num_prompts)]
     (folder / "prompts.jsonl").write_text("".join(json.dumps({"prompt": text}) + "\n" for text in prompts))
-    gpu = {"num_gpus": 1.0} if arguments.device == "cuda" else {}
-    shared = {"num_gpus": 0.5} if gpu else {}  # the two actors of one stream
+    compute: dict[str, Any] = {"shard_size": 4, "train": {"num_workers": arguments.train_workers}}
+    if arguments.device == "cuda":
+        half = {"num_gpus": 0.5}  # the two actors of one stream
+        compute |= {"sample": half | {"in_flight": 8}, "score": half, "reference": {"num_gpus": 1}}
+        compute["train"]["num_gpus"] = 1
     config = {
         "name": "job",
         "runs_dir": str(folder),
@@ -99,7 +111,7 @@ def prepare(arguments: argparse.Namespace, folder: Path) -> None:
             "engine": {
                 "kind": "vllm",
                 "max_model_len": 512,
-                **({"gpu_memory_utilization": 0.5} if gpu else {}),
+                **({"gpu_memory_utilization": 0.5} if arguments.device == "cuda" else {}),
             },
             "num_candidates": arguments.num_candidates,
             "max_tokens": max_tokens,
@@ -113,53 +125,84 @@ def prepare(arguments: argparse.Namespace, folder: Path) -> None:
             "learning_rate": 1e-5,
             "lr_scheduler": "constant",
         },
-        "compute": {"sample": shared, "score": shared, "reference": gpu, "train": {"num_workers": 1, **gpu}},
+        "compute": compute,
     }
     (folder / "job.yaml").write_text(yaml.safe_dump(config))
 
 
 def by_rayflow(folder: Path, name: str) -> dict[str, float]:
-    """`rayflow run`, and the seconds that its summary gives each stage."""
+    """`rayflow run`, and the seconds in which its stages computed. Scoring counts from the end of sampling on."""
     command = [str(Path(sys.executable).with_name("rayflow")), "run", str(folder / "job.yaml")]
-    done = subprocess.run([*command, "--set", f"name={name}"], stdout=sys.stderr, check=False)
-    if done.returncode:
-        raise SystemExit(f"rayflow failed with exit code {done.returncode}")
-    summary = json.loads((folder / name / "summary.json").read_text())
-    return {timing["stage"]: round(timing["seconds"], 1) for timing in summary["timings"]}
+    root, steps = folder / name, []
+    with subprocess.Popen([*command, "--set", f"name={name}"], stdout=sys.stderr) as process:
+        while process.poll() is None:
+            done = sum(path.read_text().count("\n") for path in root.glob("*-train/metrics.jsonl"))
+            steps += [time.monotonic()] * (done - len(steps))
+            time.sleep(0.2)
+    if process.returncode:
+        raise SystemExit(f"rayflow failed with exit code {process.returncode}")
+    sample, score, select, pair, reference = (
+        [json.loads(path.read_text()) for path in root.glob(f"*-{stage}/shards/*.json")]
+        for stage in ("sample", "score", "select", "pair", "reference")
+    )
+    sampled = max(marker["finished"] for marker in sample)
+    return {
+        "sample": sampled - min(marker["finished"] - marker["seconds"] for marker in sample),
+        "score": max(marker["finished"] for marker in score) - sampled,
+        "select and pair": sum(marker["seconds"] for marker in select + pair),
+        "reference": sum(marker["seconds"] for marker in reference),
+        # Nothing tells when the first step began: it counts as long as the others.
+        "train": float(np.diff(steps).mean()) * len(steps),
+    }
+
+
+@contextmanager
+def _timed(parts: dict[str, float], name: str) -> Iterator[None]:
+    begin = time.monotonic()
+    yield
+    parts[name] = time.monotonic() - begin
 
 
 def by_hand(arguments: argparse.Namespace) -> dict[str, Any]:
-    """The script, and the seconds of its parts."""
-    laps = [time.monotonic()]
-    folder = arguments.folder
+    """The script, and the seconds in which its parts computed."""
+    from tests.benchmarks.score import Padded
+
+    keep_freed_memory()  # as rayflow's workers do
+    folder, parts = arguments.folder, {}
     config = RunConfig.model_validate(yaml.safe_load((folder / "job.yaml").read_text()))
     texts = [json.loads(line)["prompt"] for line in (folder / "prompts.jsonl").read_text().splitlines()]
-    answers = _generated(config, texts)
-    laps.append(time.monotonic())
-    rewards = _scored(arguments, str(folder / "reward"), texts, answers)
-    laps.append(time.monotonic())
-    pairs = [pair for row in zip(texts, answers, rewards, strict=True) for pair in _pairs(*row)]
-    laps.append(time.monotonic())
+    answers = _generated(config, texts, parts)
+    padded = Padded(str(folder / "reward"), arguments.device)
+    with _timed(parts, "score"):
+        rewards = [
+            padded.score(
+                Prompt(prompt_id="", prompt=text, messages=(), target=None), made, arguments.padded_batch
+            )
+            for text, made in zip(texts, answers, strict=True)
+        ]
+    del padded
+    with _timed(parts, "select and pair"):
+        pairs = [pair for row in zip(texts, answers, rewards, strict=True) for pair in _pairs(*row)]
     clock = TrlClock(arguments.model, Texts(pairs), arguments.device, arguments.prompts_per_step)
     trainer, _ = clock.trainer(
         arguments.trl_batch, -(-len(texts) // arguments.prompts_per_step), folder / "trl"
     )
-    trainer.train()
+    parts["reference"] = clock.reference_seconds
+    with _timed(parts, "train"):
+        trainer.train()
     trainer.save_model(str(folder / "trained"))
-    laps.append(time.monotonic())
-    names = ("sample", "score", "select and pair", "reference and train")
-    return {
-        "parts": {
-            name: round(end - begin, 1) for name, begin, end in zip(names, laps, laps[1:], strict=False)
-        }
-    }
+    return {"parts": parts}
 
 
-def _generated(config: RunConfig, prompts: list[str]) -> list[list[str]]:
+def _generated(config: RunConfig, prompts: list[str], parts: dict[str, float]) -> list[list[str]]:
     """n answers to each prompt by one call of vLLM, with the engine settings that rayflow uses."""
+    prepare_environment()
+    use_all_cores()  # vLLM would leave one of a laptop's two idle
+    import torch
     from vllm import LLM, SamplingParams
     from vllm.platforms import current_platform
 
+    threads = torch.get_num_threads()
     engine, sampling = build("engine", config.sample.engine), config.sample.drawing()
     llm = LLM(
         **engine._arguments(config.model, is_cpu=current_platform.is_cpu()),
@@ -173,24 +216,11 @@ def _generated(config: RunConfig, prompts: list[str]) -> list[list[str]]:
         top_p=sampling.top_p,
         max_tokens=sampling.max_tokens,
     )
-    outputs = llm.generate(prompts, params, use_tqdm=False)
+    with _timed(parts, "sample"):
+        outputs = llm.generate(prompts, params, use_tqdm=False)
     llm.llm_engine.engine_core.shutdown()
+    torch.set_num_threads(threads)  # whatever vLLM has left
     return [[choice.text for choice in output.outputs] for output in outputs]
-
-
-def _scored(
-    arguments: argparse.Namespace, model: str, prompts: list[str], answers: list[list[str]]
-) -> list[np.ndarray]:
-    """[n] rewards of each prompt's answers."""
-    from tests.benchmarks.score import Padded
-
-    padded = Padded(model, arguments.device)
-    return [
-        padded.score(
-            Prompt(prompt_id="", prompt=text, messages=(), target=None), made, arguments.padded_batch
-        )
-        for text, made in zip(prompts, answers, strict=True)
-    ]
 
 
 def _pairs(prompt: str, answers: list[str], rewards: np.ndarray) -> list[dict[str, str]]:
