@@ -15,7 +15,6 @@ SIZES = {
     "sentiment-train": 64,
     "sentiment-eval": 64,
     "study-train": 100,
-    "study-more": 100,
     "study-eval": 128,
 }
 
@@ -59,3 +58,10 @@ def test_no_prompt_is_another_one_with_a_word_or_two_changed():
         for second in texts[:i]:
             shared = len(words(first) & words(second)) / len(words(first) | words(second))
             assert shared < 0.8, (first, second)
+
+
+def test_the_held_out_openings_of_reviews_are_not_trained_on():
+    train, held_out = (
+        set((PROMPTS / f"reviews-{part}.jsonl").read_text().splitlines()) for part in ("train", "eval")
+    )
+    assert (len(train), len(held_out - train)) == (200, 96)

@@ -4,12 +4,13 @@ name: rejection
 runs_dir: runs/studies
 seed: 1
 seeds: [1, 2, 3]
-model: ~/.cache/rayflow/models/SmolLM2-135M-Instruct
+model: EleutherAI/pythia-31m   # small enough for two cores in float32
+keep_models: true
 parts:
   preferences: rejection/preferences.yaml
   proxy: rejection/proxy.yaml
   run: rejection/run.yaml
-  evaluation: evaluation.yaml
+  evaluation: rejection/evaluation.yaml
 
 proxies:
   weak: {data.train.limit: 20}   # a tenth of the preferences
@@ -30,7 +31,6 @@ rows:
       <<: *plain
       sample.num_candidates: 8
       sample.temperature: 1.0
-      sample.top_k: 0
       reward: {kind: rule, function: "rayflow.rewards.sentiment:compound"}
       pair: {kind: first_round, labels: sample, temperature: 0.1, ties: random}
 

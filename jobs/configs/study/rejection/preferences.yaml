@@ -1,5 +1,7 @@
-# Ten times the preferences of ../preferences.yaml: 80 pairs among the 32 responses to each of 200 prompts.
+# Ten times the preferences of ../preferences.yaml: 80 pairs among the 64 continuations of each of 200 openings.
 extends: ../preferences.yaml
+model: EleutherAI/pythia-31m
 prompts:
-  train: [{path: jobs/prompts/study-train.jsonl}, {path: jobs/prompts/study-more.jsonl}]
+  train: {path: jobs/prompts/reviews-train.jsonl, chat: false}
+sample: {num_candidates: 64, top_k: 40, max_tokens: 20, engine: {kind: transformers, dtype: float32}}
 pair: {kind: all_pairs, max_pairs: 80, labels: sample, temperature: 0.1}

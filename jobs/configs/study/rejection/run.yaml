@@ -1,6 +1,10 @@
 # Every row takes 200 prompts, eight to a step: 25 optimizer steps. Beta is such that 24 of 64 candidates carry the weight.
 extends: ../run.yaml
+model: EleutherAI/pythia-31m
 prompts:
-  train: [{path: jobs/prompts/study-train.jsonl}, {path: jobs/prompts/study-more.jsonl}]
+  train: {path: jobs/prompts/reviews-train.jsonl, chat: false, limit: 200}
+sample: {max_tokens: 20, engine: {kind: transformers, dtype: float32}}
 select: {kind: rejection, beta: {ess: 24}, num_accepted: 8}
-train: {batch_size: 8}
+reference: {precision: float32}
+train: {batch_size: 8, learning_rate: 2.0e-5, precision: float32}
+compute: {shard_size: 50}
