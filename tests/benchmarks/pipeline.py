@@ -28,6 +28,7 @@ from rayflow.core.options import build
 from rayflow.core.rows import Prompt
 from rayflow.core.schema import from_table
 from rayflow.core.seeds import sampling_seed
+from rayflow.core.vllm_settings import use_all_cores
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.run_plan import build_run_plan
@@ -219,6 +220,7 @@ def _sampled(config: RunConfig, prompts: list[Prompt]) -> tuple[float, list[list
 
     engine = build("engine", config.sample.engine)
     arguments = engine._arguments(resolve_model(config.model), is_cpu=current_platform.is_cpu())
+    use_all_cores()  # as the stage does
     llm = LLM(**arguments, disable_log_stats=True)
     ids = [prompt_token_ids(llm.get_tokenizer(), prompt).tolist() for prompt in prompts]
     params = [

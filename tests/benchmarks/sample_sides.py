@@ -25,6 +25,7 @@ from rayflow.core.options import build
 from rayflow.core.rows import Candidates, Failure, Prompt
 from rayflow.core.schema import from_table
 from rayflow.core.seeds import in_share, sampling_seed
+from rayflow.core.vllm_settings import use_all_cores
 from rayflow.engines.base import SamplingOptions
 from rayflow.engines.vllm import VllmEngine
 from rayflow.pipeline.stages.base import ShardWorker, StageContext
@@ -187,6 +188,7 @@ def prepared(arguments: argparse.Namespace) -> Callable[[], dict[str, Any]]:
     engine = build("engine", options)
     from vllm import LLM
 
+    use_all_cores()  # as the stage does
     llm = LLM(**engine._arguments(resolve_model(arguments.model), is_cpu=_is_cpu()), disable_log_stats=True)
     with tempfile.TemporaryDirectory() as scratch:
         prompts = _store_prompts(arguments, Artifact(Path(scratch, "01-prompts")))
