@@ -38,6 +38,8 @@ MADE_BEFORE = {
     "evaluate/quickstart": ("policy={model}", "side_by_side.judge.model={model}"),
     "study/evaluation": ("policy={model}", "rewards.proxy.model={classifier}"),
     "losses/evaluation": ("policy={model}",),
+    "rejection/evaluation": ("policy={model}", "rewards.proxy.model={classifier}"),
+    "rejection/judge": ("policy={model}", "side_by_side.judge.model={model}"),
     "rejection/proxy": ("data.train.path={preferences}", "data.train.layout=trl"),
     "rejection/run": ("reward.model={classifier}",),
     "study/proxy": ("data.train.path={preferences}",),

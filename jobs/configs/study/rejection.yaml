@@ -5,7 +5,7 @@ runs_dir: runs/studies
 seed: 1
 seeds: [1, 2, 3]
 model: EleutherAI/pythia-31m   # small enough for two cores in float32
-keep_models: true
+keep_models: true   # rejection/judge.yaml reads them
 parts:
   preferences: rejection/preferences.yaml
   proxy: rejection/proxy.yaml
@@ -52,6 +52,11 @@ rows:
     group: rso
     settings: {train.loss: {kind: dpo_per_token, gamma: 10}}
 
+  sft-further:   # rejection sampling ends further from the SFT policy: do plain samples keep up at that KL?
+    title: gamma 0.3, sft-sample-rank
+    group: sft
+    settings: {<<: *plain, train.loss.gamma: 0.3}
+
   weak-sft:
     title: weak proxy, sft-sample-rank
     group: sft
@@ -75,3 +80,7 @@ tables:
     title: Two proxies
     source: Sigmoid-norm in all four. The proxy win rate is always that of the better proxy.
     rows: [weak-sft, weak-rso, sft-sigmoid_norm, rso-sigmoid_norm]
+  divergence:
+    title: Plain samples, held less tightly
+    source: Sigmoid-norm and the better proxy in all three; gamma is 0.5 in the other two.
+    rows: [sft-sigmoid_norm, sft-further, rso-sigmoid_norm]
