@@ -203,8 +203,9 @@ def test_every_configuration_can_be_submitted(path: Path, monkeypatch: pytest.Mo
     kind = kind_of_file(path)
     if kind.command == "evaluate":
         refused = CliRunner().invoke(app, words)
-        assert "policy.run 'runs/quickstart' is a relative path" in str(refused.exception)
-        words += ["--set", "policy.run=/shared/runs/quickstart"]
+        run = yaml.safe_load(path.read_text())["policy"]["run"]
+        assert f"policy.run '{run}' is a relative path" in str(refused.exception)
+        words += ["--set", f"policy.run=/shared/{run}"]
     done = CliRunner().invoke(app, words)
     assert done.exit_code == 0, done.output or repr(done.exception)
     assert f"python jobs/{kind.script}.py config.yaml" in done.output

@@ -39,7 +39,7 @@ MADE_BEFORE = {
     "study/evaluation": ("policy={model}", "rewards.proxy.model={classifier}"),
     "losses/evaluation": ("policy={model}",),
     "rejection/evaluation": ("policy={model}", "rewards.proxy.model={classifier}"),
-    "rejection/judge": ("policy={model}", "side_by_side.judge.model={model}"),
+    "evaluate/rejection": ("policy={model}", "side_by_side.judge.model={model}"),
     "rejection/proxy": ("data.train.path={preferences}", "data.train.layout=trl"),
     "rejection/run": ("reward.model={classifier}",),
     "study/proxy": ("data.train.path={preferences}",),

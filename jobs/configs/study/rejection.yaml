@@ -5,7 +5,7 @@ runs_dir: runs/studies
 seed: 1
 seeds: [1, 2, 3]
 model: EleutherAI/pythia-31m   # small enough for two cores in float32
-keep_models: true   # rejection/judge.yaml reads them
+keep_models: true   # ../evaluate/rejection.yaml reads them
 parts:
   preferences: rejection/preferences.yaml
   proxy: rejection/proxy.yaml

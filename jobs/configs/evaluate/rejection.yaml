@@ -1,11 +1,11 @@
-# A language model's view of one row of the finished study: rayflow evaluate jobs/configs/study/rejection/judge.yaml
+# A language model's view of a row of study/rejection.yaml: rayflow evaluate jobs/configs/evaluate/rejection.yaml
 name: judged-best
 runs_dir: runs/studies
 seed: 1
 model: EleutherAI/pythia-31m
-policy: {run: runs/studies/rejection/rows/rso-sigmoid_norm/seed-1}
+policy: {run: runs/studies/rejection/rows/rso-per-token/seed-1}
 
-prompts: {path: jobs/prompts/reviews-eval.jsonl, chat: false, limit: 40}
+prompts: {path: jobs/prompts/reviews-eval.jsonl, chat: false, limit: 32}
 sample:
   num_candidates: 1
   temperature: 0.7
@@ -15,7 +15,7 @@ sample:
 
 rewards:
   gold: {kind: rule, function: "rayflow.rewards.sentiment:compound"}
-kl: null
+kl: {num_samples: 1, precision: float32}
 
 # One nearly greedy verdict in each order. vLLM computes the template's examples once for all items.
 side_by_side:
@@ -24,9 +24,9 @@ side_by_side:
     model: HuggingFaceTB/SmolLM2-1.7B-Instruct
     engine: {kind: vllm, max_model_len: 512, kv_cache_gib: 3}
     chat: false
-  template: jobs/configs/study/rejection/judge.txt
+  template: jobs/configs/evaluate/positive.txt
   num_verdicts: 2
   temperature: 0.1
-  max_tokens: 12
+  max_tokens: 24
 
-compute: {runner: local, shard_size: 20}
+compute: {runner: local, shard_size: 32}
