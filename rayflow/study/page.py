@@ -541,14 +541,18 @@ def _markdown(grid: Grid) -> str:
 def plane(config: StudyConfig, rows: Mapping[str, RowSummary], reward: str) -> Figure:
     """Gain in mean reward against KL from the SFT policy: up and to the left is better."""
     points = {name: (row.kl, row.gain[reward]) for name, row in rows.items()}
-    xs, ys = [0.0, *(x for x, _ in points.values())], [0.0, *(y for _, y in points.values())]
+    gains = [gain for _, gain in points.values()]
+    # Seen from the SFT policy, many rows of about the same gain would leave no room for their names.
+    is_crowded = len(gains) > 4 and min(gains) > 0.7 * max(gains)
+    origin = [] if is_crowded else [Mark(0.0, 0.0, "SFT policy", "SFT policy")]
+    xs, ys = zip(*((mark.x, mark.y) for mark in origin), *points.values(), strict=True)
     frame = Frame(_room(min(xs), max(xs)), _room(min(ys), max(ys)), 820.0, 440.0)
     parts = [
         frame.axes(
             "KL from the SFT policy (nats per response)", num_rows=7, y_label=f"gain in mean {reward} reward"
         )
     ]
-    titles, swept, spots = config.all_rows, _swept(config), [Mark(0.0, 0.0, "SFT policy", "SFT policy")]
+    titles, swept, spots = config.all_rows, _swept(config), list(origin)
     for group, (style, shape, _) in GROUPS.items():
         members = [name for name in points if titles[name].group == group]
         named = [swept.get(name, titles[name].title) for name in members]
@@ -556,7 +560,7 @@ def plane(config: StudyConfig, rows: Mapping[str, RowSummary], reward: str) -> F
         found = [Mark(*points[name], *said) for name, *said in zip(members, named, tips, strict=True)]
         parts.append(draw.marks(frame, found, style, shape))
         spots += found
-    parts += [draw.marks(frame, spots[:1], "before", "circle"), labels(frame, spots)]
+    parts += [draw.marks(frame, origin, "before", "circle"), labels(frame, spots)]
     groups = {titles[name].group for name in points}
     legend = tuple(
         (f"{style} {shape}", label, "") for key, (style, shape, label) in GROUPS.items() if key in groups
@@ -566,7 +570,8 @@ def plane(config: StudyConfig, rows: Mapping[str, RowSummary], reward: str) -> F
         frame.wrap("".join(parts), _description(config, rows, reward)),
         legend,
         "Each point is a method, the mean over its seeds. Up is more reward, right is further from the SFT policy. "
-        f"Points have tooltips.{_sweeps_caption(config)}",
+        f"Points have tooltips.{_sweeps_caption(config)}"
+        + (" The axes do not begin at zero, where the SFT policy is." if is_crowded else ""),
     )
 
 

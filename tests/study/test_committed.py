@@ -11,13 +11,14 @@ import pytest
 
 from rayflow.config import load_config
 from rayflow.config.study import StudyConfig
-from rayflow.study.page import PROXY_RANGE, StudyResults, restored, write
+from rayflow.study.page import PROXY_RANGE, StudyResults, plane, restored, write
+from rayflow.study.results import difference
 
 ROOT = Path(__file__).parents[2]
 FOLDER = ROOT / "jobs" / "studies" / "sentiment"
 
 
-@pytest.fixture(scope="module", params=["sentiment", "losses"])
+@pytest.fixture(scope="module", params=["sentiment", "rejection", "losses"])
 def found(request) -> StudyResults:
     return restored(FOLDER.with_name(request.param) / "study.json", [])
 
@@ -53,6 +54,31 @@ def test_its_readme_says_what_the_tables_say():
     known = {(cells[2], cells[9].strip(" |"), cells[8]) for cells in rows if len(cells) > 9}
     for rate, interval, share, count in lines:
         assert (f"{rate}% {interval}", f"{share}%", count) in known
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("rso-sigmoid_norm", "sft-sigmoid_norm"),
+        ("rso-hinge_norm", "sft-hinge_norm"),
+        ("weak-rso", "weak-sft"),
+        ("rso-sigmoid_norm", "sft-further"),
+    ],
+)
+def test_the_gains_of_rejection_sampling_in_the_readme_are_those_measured(first, second):
+    folder = FOLDER.with_name("rejection")
+    rows = restored(folder / "study.json", []).rows
+    gain = difference(rows[first], rows[second], "gold")
+    assert (
+        f"{100 * gain.mean:+.1f} [{100 * gain.low:.1f}, {100 * gain.high:.1f}]"
+        in (folder / "README.md").read_text()
+    )
+
+
+def test_rows_of_about_the_same_gain_all_have_their_names_in_the_drawing():
+    found = restored(FOLDER.with_name("rejection") / "study.json", [])
+    drawn = str(plane(found.config, found.rows, "gold"))
+    assert all(f">{row.title}</text>" in drawn for row in found.config.rows.values())
 
 
 def test_page_and_tables_are_made_from_its_numbers(found, tmp_path):

@@ -22,7 +22,7 @@ side_by_side:
   judge:
     kind: engine
     model: HuggingFaceTB/SmolLM2-1.7B-Instruct
-    engine: {kind: vllm, max_model_len: 512, kv_cache_gib: 3}
+    engine: {kind: vllm, max_model_len: 512, kv_cache_gib: 1.5}
     chat: false
   template: jobs/configs/evaluate/positive.txt
   num_verdicts: 2

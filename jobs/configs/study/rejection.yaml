@@ -84,3 +84,17 @@ tables:
     title: Plain samples, held less tightly
     source: Sigmoid-norm and the better proxy in all three; gamma is 0.5 in the other two.
     rows: [sft-sigmoid_norm, sft-further, rso-sigmoid_norm]
+
+notes:
+  - >-
+    The paper's order appears with both losses: rejection sampling, then plain samples, then the annotator's pairs. After
+    the adjustment for several comparisons, only rejection sampling over the annotator's pairs is clear.
+  - >-
+    Rejection sampling gains 2.6 points of gold win rate over plain samples with the better proxy, and 2.0 with the weak
+    one. These proxies order 86% and 76% of the accepted pairs as gold does.
+  - >-
+    Rejection sampling also ends further from the SFT policy. Plain samples at gamma 0.3 go further still, and close half of
+    the gap. That row was added when the first seed's results were known.
+  - >-
+    Nearly all responses are cut, since a base model continues a text for all of its 20 tokens. Length therefore explains
+    nothing here. The best policies pile up words of praise, which VADER rewards.
