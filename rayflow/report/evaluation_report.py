@@ -23,8 +23,8 @@ from rayflow.pipeline.stages.measure import (
     MeasureStage,
     PlainSamples,
     answered_rows,
+    judge_verdicts,
     judged_rows,
-    verdict_rows,
 )
 from rayflow.report.charts import Figure, Layer, overlaid
 from rayflow.report.page import (
@@ -258,7 +258,7 @@ def collect(plan: Plan) -> EvaluationReport:
         judge=f"{title_of(judge.judge)}, template {Path(judge.template).name}" if judge else "",
         agreements={
             name: agreement(
-                verdict_rows(plan.artifacts[stage.judged]),
+                judge_verdicts(plan.artifacts[stage.judged]),
                 {own.prompt_id: (own.rewards, other.rewards) for own, other in rows},
             )
             for name, rows in answers.items()

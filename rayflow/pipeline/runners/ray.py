@@ -455,7 +455,7 @@ def _run_pipeline(
     context.print_on_execution_start = False
     context.max_consecutive_actor_init_deaths = options.max_restarts
     data = ray.data.from_items([{"shard": index} for index in shards], override_num_blocks=len(shards))
-    alone = is_alone([worker.stage.pool for worker in workers if worker.stage.actor])
+    alone = is_one_cpu_worker([worker.stage.pool for worker in workers if worker.stage.actor])
     for worker in workers:
         data = _add(data, worker, options, alone)
     try:
@@ -587,7 +587,7 @@ def leave_cores_to_others() -> None:
     compute_on_all_cores()
 
 
-def is_alone(pools: Sequence[PoolOptions]) -> bool:
+def is_one_cpu_worker(pools: Sequence[PoolOptions]) -> bool:
     """Whether the pools of a step are one worker without a GPU, beside which a laptop's other cores would idle."""
     return sum(pool.most_workers for pool in pools) == 1 and not any(pool.num_gpus for pool in pools)
 

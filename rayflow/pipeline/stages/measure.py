@@ -155,7 +155,7 @@ class MeasureStage(WholeStage):
 
     def _judged(self, artifacts: Artifacts) -> SideBySide:
         assert self.judged is not None and self.side_by_side is not None
-        rows = list(verdict_rows(artifacts[self.judged]))
+        rows = list(judge_verdicts(artifacts[self.judged]))
         taken = self.side_by_side
         return side_by_side(rows, threshold=taken.threshold, reading=taken.reading, **self._settings)
 
@@ -166,14 +166,14 @@ def answered_rows(verdict: EvaluateStage, artifacts: Artifacts) -> list[tuple[An
     return [pair for index in shards for pair in verdict.answered(artifacts, index)]
 
 
-def verdict_rows(judged: Artifact) -> Iterator[SideBySideVerdicts]:
+def judge_verdicts(judged: Artifact) -> Iterator[SideBySideVerdicts]:
     """What a judge has said, prompt by prompt."""
     return _rows([judged], SideBySideVerdicts)
 
 
 def judged_rows(judge: SideBySideStage, artifacts: Artifacts) -> list[tuple[Answers, Answers]]:
     """(policy, baseline) of all prompts that a judge has looked at."""
-    seen = {row.prompt_id for row in verdict_rows(artifacts[judge.name])}
+    seen = {row.prompt_id for row in judge_verdicts(artifacts[judge.name])}
     sources = [artifacts[name] for name in judge.inputs]
     pairs = (pair for index in range(artifacts[judge.name].num_shards) for pair in judge.read(sources, index))
     return [pair for pair in pairs if pair[0].prompt_id in seen]

@@ -11,7 +11,7 @@ import torch
 
 from rayflow.config.run import PoolOptions
 from rayflow.core.hardware import compute_on_all_cores
-from rayflow.pipeline.runners.ray import is_alone, leave_cores_to_others, leaves_cores_to_others
+from rayflow.pipeline.runners.ray import is_one_cpu_worker, leave_cores_to_others, leaves_cores_to_others
 
 
 @pytest.mark.parametrize(
@@ -80,7 +80,7 @@ def test_where_it_is_not_allowed_nothing_changes(
     ],
 )
 def test_only_one_worker_without_a_gpu_has_a_step_to_itself(pools, expected):
-    assert is_alone([PoolOptions(**pool) for pool in pools]) is expected
+    assert is_one_cpu_worker([PoolOptions(**pool) for pool in pools]) is expected
 
 
 @pytest.mark.parametrize(("cores", "threads", "told"), [(8, 1, [8]), (9, 1, []), (8, 2, [])])

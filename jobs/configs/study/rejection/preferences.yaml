@@ -1,4 +1,4 @@
-# Ten times the preferences of ../preferences.yaml: 80 pairs among the 64 continuations of each of 200 openings.
+# Up to 80 pairs among the 64 continuations of each of 200 openings: nearly ten times those of ../preferences.yaml.
 extends: ../preferences.yaml
 model: EleutherAI/pythia-31m
 prompts:
