@@ -132,7 +132,7 @@ def cpu_arguments(kv_cache_gib: float | None) -> dict[str, Any]:
         kv_cache_gib: as the user has set it; None takes 2 GiB, unless VLLM_CPU_KVCACHE_SPACE says otherwise.
     """
     keep_freed_memory_in_children()
-    # Only whole blocks are shared between candidates, and vLLM's 128 is longer than most prompts.
+    # The prefix cache shares only whole blocks, and vLLM's 128 is longer than most prompts.
     arguments: dict[str, Any] = {"block_size": _CPU_BLOCK_SIZE}
     if kv_cache_gib is None and not os.environ.get("VLLM_CPU_KVCACHE_SPACE"):
         # An explicit size also skips the warm-up pass, which would only measure memory.

@@ -110,6 +110,8 @@ class VllmEngine:
             self._adapter = LoRARequest("policy", 1, loadable(model))
         self._is_cpu = current_platform.is_cpu()
         arguments = adapter_arguments(model) | self._arguments(path, self._is_cpu)
+        if self._is_cpu:  # on GPUs vLLM's steps overlap, and its blocks are half as long
+            arguments.setdefault("scheduler_cls", "rayflow.core.vllm_scheduler.PromptOnceScheduler")
         if "language_model_only" in AsyncEngineArgs.__dataclass_fields__:
             # A policy that also sees images needs neither room for them nor their processor, which training leaves out.
             arguments = {"language_model_only": True, **arguments}

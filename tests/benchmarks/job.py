@@ -26,9 +26,11 @@ import yaml
 
 from rayflow.config import RunConfig
 from rayflow.core.hardware import keep_freed_memory
+from rayflow.core.ids import prompt_id
 from rayflow.core.model_folder import load_tokenizer, resolve_model
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt
+from rayflow.core.seeds import sampling_seed
 from rayflow.core.vllm_settings import prepare_environment, use_all_cores
 from tests.benchmarks.fresh import in_fresh_process
 from tests.benchmarks.paired import compared
@@ -195,7 +197,7 @@ def by_hand(arguments: argparse.Namespace) -> dict[str, Any]:
 
 
 def _generated(config: RunConfig, prompts: list[str], parts: dict[str, float]) -> list[list[str]]:
-    """n answers to each prompt by one call of vLLM, with the engine settings that rayflow uses."""
+    """n answers to each prompt by one call of vLLM, with the engine settings and seeds that rayflow uses."""
     prepare_environment()
     use_all_cores()  # vLLM would leave one of a laptop's two idle
     import torch
@@ -209,13 +211,17 @@ def _generated(config: RunConfig, prompts: list[str], parts: dict[str, float]) -
         disable_log_stats=True,
         seed=config.seed,
     )
-    params = SamplingParams(
-        n=sampling.num_candidates,
-        temperature=sampling.temperature,
-        top_k=sampling.top_k,
-        top_p=sampling.top_p,
-        max_tokens=sampling.max_tokens,
-    )
+    params = [
+        SamplingParams(
+            seed=sampling_seed(config.seed, "sample", prompt_id(text, ())),
+            n=sampling.num_candidates,
+            temperature=sampling.temperature,
+            top_k=sampling.top_k,
+            top_p=sampling.top_p,
+            max_tokens=sampling.max_tokens,
+        )
+        for text in prompts
+    ]
     with _timed(parts, "sample"):
         outputs = llm.generate(prompts, params, use_tqdm=False)
     llm.llm_engine.engine_core.shutdown()

@@ -120,7 +120,8 @@ def run_stage(arguments: argparse.Namespace) -> dict[str, Any]:
         end = max((target.shards.folder / f"{i:05d}.json").stat().st_mtime for i in shards)
         tokens = sum(target.shards.marker(i).tokens for i in shards)
         lengths = [len(row["prompt_token_ids"]) for i in shards for row in target.shards.read(i).to_pylist()]
-        return {"tokens": tokens, "seconds": end - float(ready.read_text()), **_read(lengths, arguments)}
+        read = _read(lengths, arguments, cpu_block=1)  # see `core.vllm_scheduler`
+        return {"tokens": tokens, "seconds": end - float(ready.read_text()), **read}
 
 
 def _store_prompts(arguments: argparse.Namespace, artifact: Artifact) -> list[Prompt]:
@@ -131,9 +132,9 @@ def _store_prompts(arguments: argparse.Namespace, artifact: Artifact) -> list[Pr
     return [row for i in range(artifact.num_shards) for row in from_table(artifact.shards.read(i), Prompt)]
 
 
-def _read(lengths: Sequence[int], arguments: argparse.Namespace) -> dict[str, int]:
+def _read(lengths: Sequence[int], arguments: argparse.Namespace, cpu_block: int = 32) -> dict[str, int]:
     """Prompt tokens that vLLM computes, and the fewest that anyone can; candidates share a prompt's whole blocks."""
-    block = 32 if arguments.device == "cpu" else 16
+    block = cpu_block if arguments.device == "cpu" else 16
     own = [length - (length - 1) // block * block for length in lengths]
     return {"read": sum(lengths) + (arguments.num_candidates - 1) * sum(own), "floor": sum(lengths)}
 

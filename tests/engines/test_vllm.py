@@ -73,6 +73,10 @@ class TestEngine:
         assert [g.responses for g in alone] == [g.responses for g in together]
         assert len({g.responses for g in alone}) == 6
 
+    async def test_only_cpus_get_the_scheduler_that_shares_whole_prompts(self, engine: VllmEngine) -> None:
+        scheduler = engine._engine.vllm_config.scheduler_config.get_scheduler_cls()
+        assert (scheduler.__name__ == "PromptOnceScheduler") == engine._is_cpu
+
     async def test_another_seed_gives_other_candidates(self, engine: VllmEngine) -> None:
         first, other = await sample(engine, seed=0), await sample(engine, seed=4096)
         assert first.responses != other.responses
