@@ -1,10 +1,10 @@
 """vLLM's scheduler for CPUs, with which the candidates of a prompt share all of it but its last token.
 
-vLLM's prefix cache shares whole blocks, so each of 64 candidates computes the prompt's last 1 to 32 tokens again. On a CPU
-those cost nearly as much as generated ones. Here the first candidate computes the prompt while the others wait one step.
-They then begin with its blocks, and vLLM copies the last, partly filled one for each.
+vLLM's prefix cache shares whole blocks, so each of 64 candidates computes the prompt's last 1 to 32 tokens again. On
+a CPU those cost nearly as much as generated ones. Here the first candidate computes the prompt while the others wait
+one step. They then begin with its blocks, and vLLM copies the last, partly filled one for each.
 
-The two hooks are not public in vLLM, whose version is pinned; tests/engines/test_vllm_scheduler.py shows when they move.
+The two hooks are not public in vLLM, whose version is pinned. tests/engines/test_vllm_scheduler.py fails if they move.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class PromptOnceScheduler(Scheduler):
         return bool(super()._handle_blocked_waiting_request(request))
 
     def _get_local_prefix_cache_hit(self, request: Request) -> Any:
-        """The blocks that a candidate begins with and their tokens, then two values that concern other kinds of cache."""
+        """The blocks that a candidate begins with and their tokens, then two values for other kinds of cache."""
         source = next(filter(_has_prompt, self._siblings(request)), None)
         if source is None:
             return super()._get_local_prefix_cache_hit(request)
@@ -67,7 +67,7 @@ class PromptOnceScheduler(Scheduler):
 
 
 def _takes_part(request: Request) -> bool:
-    """A candidate of one token is gone before others could read it. A preempted one may hold blocks not yet computed."""
+    """A candidate of one token is gone before others read it. A preempted one may hold blocks not yet computed."""
     return request.max_tokens > 1 and not request.num_preemptions
 
 
