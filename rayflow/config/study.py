@@ -98,6 +98,7 @@ class StudyConfig(JobConfig):
         proxies: further reward models, by name: what each changes of `parts.proxy`, such as {data.train.limit: 20}.
             A row names one as "{proxy_NAME}".
         rows, sweeps, tables: what is compared, and how it is shown.
+        gains: rows, each with its rival. The page draws what a row wins over it against how good the row's pairs are.
         notes: sentences for the page, under "What we make of it", such as why an order differs from a paper's.
         keep_models: leave every trained model on disk; otherwise it is deleted when it has been measured.
     """
@@ -110,6 +111,7 @@ class StudyConfig(JobConfig):
     rows: dict[str, RowOptions] = Field(min_length=1)
     sweeps: dict[str, SweepOptions] = {}
     tables: dict[str, TableOptions] = {}
+    gains: Annotated[dict[str, str], Earlier(absent={})] = {}
     notes: tuple[str, ...] = ()
     keep_models: bool = False
 
@@ -139,6 +141,7 @@ class StudyConfig(JobConfig):
             for name in itertools.chain(*table.paper.values())
         ]
         named += [(f"sweeps.{key}", sweep.row) for key, sweep in self.sweeps.items()]
+        named += [("gains", name) for pair in self.gains.items() for name in pair]
         for place, name in named:
             if name not in self.rows:
                 raise ValueError(f"{place} names the row '{name}'; the rows are {', '.join(self.rows)}")

@@ -1,8 +1,7 @@
 """A study's results as a page, as JSON and as Markdown, from the rows that are there.
 
-The tables put the paper's numbers beside what was measured; the drawings show every method on the plane of
-reward and divergence, and the sweeps. What the rows are called are the names of the RSO paper
-(arXiv:2309.06657).
+The tables put the paper's numbers beside what was measured. What the rows are called are the names of the RSO
+paper (arXiv:2309.06657).
 """
 
 from __future__ import annotations
@@ -26,11 +25,9 @@ from rayflow.core.files import read_json
 from rayflow.core.place import Place
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.reward_plan import build_reward_plan
-from rayflow.report import plane as draw
-from rayflow.report.charts import Figure, Frame, percents
 from rayflow.report.page import Card, render_template, replace_file, share_card, strict
-from rayflow.report.plane import Mark, labels
 from rayflow.study.configs import Study
+from rayflow.study.drawings import gains, plane, sweep
 from rayflow.study.results import (
     Column,
     Comparison,
@@ -40,6 +37,7 @@ from rayflow.study.results import (
     RowSummary,
     compare,
     pairs_path,
+    rewards_of,
     summarise,
 )
 from rayflow.study.run_study import PairQuality, check_results, stored_results
@@ -60,14 +58,6 @@ MEASURED = (
 LEARNED_FROM = ("pairs", "gold agrees")
 HEADINGS = (*MEASURED, *LEARNED_FROM)
 HERE = ("here: proxy", "here: gold")
-
-GROUPS = {
-    "direct": ("before", "triangle", "pairs of the annotator, no proxy"),
-    "sft": ("chosen", "square", "samples of the SFT policy"),
-    "rso": ("after", "circle", "rejection sampling"),
-    "other": ("neutral", "diamond", "other methods"),
-}
-"""Style, shape and legend of each group of rows."""
 
 TERMS = (
     (
@@ -120,9 +110,10 @@ def page(found: StudyResults) -> str:
         cards=_cards(found),
         notes=notes(found),
         tables=found.tables,
-        figures=[plane(found.config, found.rows, reward) for reward in _rewards(found.rows)]
+        figures=[plane(found.config, found.rows, reward) for reward in rewards_of(found.rows)]
         if found.rows
         else [],
+        gains=gains(found.config, found.rows, found.pairs),
         opinions=found.config.notes,
         terms=terms(row.title for row in found.config.all_rows.values()),
         sweeps=[sweep(found.config, key, found.rows) for key in found.config.sweeps],
@@ -152,11 +143,6 @@ def lead(found: StudyResults) -> str:
     )
 
 
-def _rewards(rows: Mapping[str, RowSummary]) -> list[str]:
-    """Those that the rows are measured by: rows that learn from the gold reward itself need no proxy."""
-    return [name for name in ("gold", "proxy") if all(name in row.wins for row in rows.values())]
-
-
 def _facts(found: StudyResults) -> list[tuple[str, str]]:
     config, first = found.config, next(iter(found.rows.values()), None)
     measured = {result.seed for result in found.results}
@@ -172,7 +158,7 @@ def _cards(found: StudyResults) -> list[Card]:
     seconds = sum(result.seconds for result in found.results)
     time = words.duration(seconds) if seconds else None
     return [
-        *(_best(found, reward) for reward in _rewards(found.rows)),
+        *(_best(found, reward) for reward in rewards_of(found.rows)),
         *([_proxy_card(found.proxy)] if found.config.parts.proxy else []),
         Card("Time of the rows", time, detail="without what they share"),
     ]
@@ -208,7 +194,7 @@ def notes(found: StudyResults) -> list[str]:
     judged = (
         "Where a row learns from the gold reward, its win rate says how well it optimises that, and no more."
     )
-    if "proxy" in _rewards(found.rows):
+    if "proxy" in rewards_of(found.rows):
         judged = (
             "The proxy is the reward that most rows optimise, so its win rates are optimistic; gold is the reward "
             "behind the preferences."
@@ -459,7 +445,7 @@ def make_table(
 ) -> Table:
     """The rows of a table; those that are not measured yet show dashes."""
     titles, lines = config.all_rows, []
-    first = 0 if "proxy" in _rewards(rows) else 1
+    first = 0 if "proxy" in rewards_of(rows) else 1
     for name in options.rows:
         own = _own(rows[name]) if name in rows else [Cell(words.NONE)] * len(MEASURED)
         lines.append((titles[name].title, (*own, *_learned_from(pairs.get(name)))[first:]))
@@ -536,121 +522,6 @@ def _markdown(grid: Grid) -> str:
         "| " + " | ".join((title, *(cell.in_line for cell in cells))) + " |" for title, cells in grid.rows
     ]
     return "\n".join(lines) + "\n"
-
-
-def plane(config: StudyConfig, rows: Mapping[str, RowSummary], reward: str) -> Figure:
-    """Gain in mean reward against KL from the SFT policy: up and to the left is better."""
-    points = {name: (row.kl, row.gain[reward]) for name, row in rows.items()}
-    gains = [gain for _, gain in points.values()]
-    # Seen from the SFT policy, many rows of about the same gain would leave no room for their names.
-    is_crowded = len(gains) > 4 and min(gains) > 0.7 * max(gains)
-    origin = [] if is_crowded else [Mark(0.0, 0.0, "SFT policy", "SFT policy")]
-    xs, ys = zip(*((mark.x, mark.y) for mark in origin), *points.values(), strict=True)
-    frame = Frame(_room(min(xs), max(xs)), _room(min(ys), max(ys)), 820.0, 440.0)
-    parts = [
-        frame.axes(
-            "KL from the SFT policy (nats per response)", num_rows=7, y_label=f"gain in mean {reward} reward"
-        )
-    ]
-    titles, swept, spots = config.all_rows, _swept(config), list(origin)
-    for group, (style, shape, _) in GROUPS.items():
-        members = [name for name in points if titles[name].group == group]
-        named = [swept.get(name, titles[name].title) for name in members]
-        tips = [_tip(titles[name].title, rows[name], reward) for name in members]
-        found = [Mark(*points[name], *said) for name, *said in zip(members, named, tips, strict=True)]
-        parts.append(draw.marks(frame, found, style, shape))
-        spots += found
-    parts += [draw.marks(frame, origin, "before", "circle"), labels(frame, spots)]
-    groups = {titles[name].group for name in points}
-    legend = tuple(
-        (f"{style} {shape}", label, "") for key, (style, shape, label) in GROUPS.items() if key in groups
-    )
-    return Figure(
-        f"Gain in {reward} reward against KL",
-        frame.wrap("".join(parts), _description(config, rows, reward)),
-        legend,
-        "Each point is a method, the mean over its seeds. Up is more reward, right is further from the SFT policy. "
-        f"Points have tooltips.{_sweeps_caption(config)}"
-        + (" The axes do not begin at zero, where the SFT policy is." if is_crowded else ""),
-    )
-
-
-def _swept(config: StudyConfig) -> dict[str, str]:
-    """What the points of a sweep are called: the row that is swept has its own name."""
-    return {
-        name: f"{key} {value:g}"
-        for key, options in config.sweeps.items()
-        for value, name in options.named(key).items()
-        if name not in config.rows
-    }
-
-
-def _sweeps_caption(config: StudyConfig) -> str:
-    swept: dict[str, list[str]] = {}
-    for key, sweep in config.sweeps.items():
-        swept.setdefault(config.rows[sweep.row].title, []).append(key)
-    return "".join(f" Another {' or '.join(keys)} is that of '{title}'." for title, keys in swept.items())
-
-
-def _description(config: StudyConfig, rows: Mapping[str, RowSummary], reward: str) -> str:
-    said = "; ".join(
-        f"{config.all_rows[name].title} {words.fixed(row.gain[reward], 2)} at {words.fixed(row.kl, 1)}"
-        for name, row in rows.items()
-    )
-    return f"Gain in {reward} reward against KL from the SFT policy in nats: {said}"
-
-
-def sweep(config: StudyConfig, key: str, rows: Mapping[str, RowSummary]) -> Figure:
-    """Both win rates against a setting, on a log scale where every value is positive."""
-    options = config.sweeps[key]
-    names = options.named(key)
-    there = {value: rows[name] for value, name in names.items() if name in rows}
-    is_log = min(names) > 0
-    places = {value: math.log10(value) if is_log else float(i) for i, value in enumerate(names)}
-    frame = Frame(_room(min(places.values()), max(places.values())), (0.0, 1.0))
-    body = [
-        frame.axes(
-            f"{options.setting}" + (" (log scale)" if is_log else ""),
-            x_ticks=list(places.values()),
-            x_words=lambda _: [f"{value:g}" for value in places],
-            y_words=percents,
-            y_label="win rate against the SFT policy",
-        ),
-        draw.level(frame, 0.5, "even"),
-    ]
-    legend, said = [], []
-    for reward, style, shape in zip(_rewards(rows), ("after", "before"), ("circle", "square"), strict=False):
-        estimates = [row.wins[reward] for row in there.values()]
-        xs = [places[value] for value in there]
-        spots = [
-            Mark(x, found.mean, "", f"{key} {value:g}: {reward} win rate {words.percent(found.mean)}")
-            for x, found, value in zip(xs, estimates, there, strict=True)
-        ]
-        body.append(draw.band(frame, xs, [e.low for e in estimates], [e.high for e in estimates], style))
-        body.append(draw.line(frame, [(spot.x, spot.y) for spot in spots], style))
-        body.append(draw.marks(frame, spots, style, shape))
-        legend.append((f"{style} {shape}", f"{reward} win rate", ""))
-        said += [spot.tip for spot in spots]
-    return Figure(
-        options.title,
-        frame.wrap("".join(body), f"{options.title}: {'; '.join(said)}"),
-        tuple(legend),
-        f"'{config.rows[options.row].title}' against the SFT policy, means over seeds with their intervals.",
-    )
-
-
-def _room(low: float, high: float) -> tuple[float, float]:
-    margin = 0.07 * (high - low) or 0.5
-    return low - margin, high + margin
-
-
-def _tip(title: str, row: RowSummary, reward: str) -> str:
-    found = row.wins[reward]
-    return (
-        f"{title}: {reward} win rate {words.percent(found.mean)} ({words.percent(found.low)} to "
-        f"{words.percent(found.high)}), "
-        f"gain {words.fixed(row.gain[reward], 3)}, KL {words.fixed(row.kl, 2)}"
-    )
 
 
 def terms(titles: Iterable[str]) -> list[tuple[str, str]]:

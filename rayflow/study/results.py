@@ -181,6 +181,11 @@ class RowSummary:
     shares: dict[str, dict[str, tuple[float, ...]]]
 
 
+def rewards_of(rows: Mapping[str, RowSummary]) -> list[str]:
+    """Those that the rows are measured by: rows that learn from the gold reward itself need no proxy."""
+    return [name for name in ("gold", "proxy") if all(name in row.wins for row in rows.values())]
+
+
 def summarise(results: Sequence[RowResult]) -> RowSummary:
     """One row's seeds together. A prompt that failed with any of them is left out of the win rates.
 

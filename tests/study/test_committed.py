@@ -11,7 +11,8 @@ import pytest
 
 from rayflow.config import load_config
 from rayflow.config.study import StudyConfig
-from rayflow.study.page import PROXY_RANGE, StudyResults, plane, restored, write
+from rayflow.study.drawings import plane
+from rayflow.study.page import PROXY_RANGE, StudyResults, restored, write
 from rayflow.study.results import difference
 
 ROOT = Path(__file__).parents[2]
@@ -62,6 +63,8 @@ def test_its_readme_says_what_the_tables_say():
         ("rso-sigmoid_norm", "sft-sigmoid_norm"),
         ("rso-hinge_norm", "sft-hinge_norm"),
         ("weak-rso", "weak-sft"),
+        ("poor-rso", "poor-sft"),
+        ("poorest-rso", "poorest-sft"),
         ("rso-sigmoid_norm", "sft-further"),
     ],
 )
@@ -77,8 +80,11 @@ def test_the_gains_of_rejection_sampling_in_the_readme_are_those_measured(first,
 
 def test_rows_of_about_the_same_gain_all_have_their_names_in_the_drawing():
     found = restored(FOLDER.with_name("rejection") / "study.json", [])
-    drawn = str(plane(found.config, found.rows, "gold"))
-    assert all(f">{row.title}</text>" in drawn for row in found.config.rows.values())
+    drawn = plane(found.config, found.rows, "gold")
+    for name, row in found.config.rows.items():
+        is_far_below = name.startswith("poorest")
+        assert (f">{row.title}</text>" in drawn.svg) != is_far_below
+        assert (row.title in drawn.caption) == is_far_below
 
 
 def test_page_and_tables_are_made_from_its_numbers(found, tmp_path):

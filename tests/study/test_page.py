@@ -11,7 +11,8 @@ from typer.testing import CliRunner
 
 from rayflow.cli.app import app
 from rayflow.errors import ArtifactError
-from rayflow.study.page import GROUPS, lead, notes, page, plane, restored, terms, write
+from rayflow.study.drawings import GROUPS, gains, plane
+from rayflow.study.page import lead, notes, page, restored, terms, write
 from tests.study import example
 
 
@@ -102,3 +103,16 @@ def test_another_json_file_is_refused_by_name(tmp_path):
     (tmp_path / "study.json").write_text("{}")
     with pytest.raises(ArtifactError, match="study.json is no study.json of this version"):
         restored(tmp_path / "study.json", [])
+
+
+def test_a_gain_is_drawn_where_both_rows_and_the_worth_of_the_pairs_are_known():
+    found = example.made_up({**example.CONFIG, "gains": {"rso": "direct", "sft": "direct", "absent": "sft"}})
+    (tip,) = re.findall(r"<title>(.*?)</title></g>", gains(found.config, found.rows, found.pairs).svg)
+    assert "+15.6 points" in tip and "58% of its pairs" in tip  # 4.75 against 3.5 of 8
+    assert '<section id="gains">' in page(found)
+    assert "gains" not in page(example.made_up({**example.CONFIG, "gains": {"rso": "absent"}})).split('"')
+
+
+def test_a_rival_that_is_no_row_is_named():
+    with pytest.raises(ValueError, match="gains names the row 'sfft'; the rows are direct, sft"):
+        example.made_up({**example.CONFIG, "gains": {"rso": "sfft"}})

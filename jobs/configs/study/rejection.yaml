@@ -14,6 +14,8 @@ parts:
 
 proxies:
   weak: {data.train.limit: 20}   # a tenth of the preferences
+  poor: {data.train.limit: 20, data.holdout_fraction: 0.7}   # fewer still: most of those 20 prompts are held out
+  poorest: {data.train.limit: 20, data.holdout_fraction: 0.9}
 
 rows:
   sft-sigmoid_norm:
@@ -65,6 +67,22 @@ rows:
     title: weak proxy, rso-sample-rank
     group: rso
     settings: {reward.model: "{proxy_weak}"}
+  poor-sft:
+    title: poor proxy, sft-sample-rank
+    group: sft
+    settings: {<<: *plain, reward.model: "{proxy_poor}"}
+  poor-rso:
+    title: poor proxy, rso-sample-rank
+    group: rso
+    settings: {reward.model: "{proxy_poor}"}
+  poorest-sft:
+    title: poorest proxy, sft-sample-rank
+    group: sft
+    settings: {<<: *plain, reward.model: "{proxy_poorest}"}
+  poorest-rso:
+    title: poorest proxy, rso-sample-rank
+    group: rso
+    settings: {reward.model: "{proxy_poorest}"}
 
 tables:
   table1:
@@ -77,21 +95,24 @@ tables:
       HH, proxy: {direct-sigmoid_norm: 51.63, sft-sigmoid_norm: 85.09, rso-sigmoid_norm: 86.94}
       HH, gold: {direct-sigmoid_norm: 36.13, sft-sigmoid_norm: 58.65, rso-sigmoid_norm: 59.15}
   proxies:
-    title: Two proxies
-    source: Sigmoid-norm in all four. The proxy win rate is always that of the better proxy.
-    rows: [weak-sft, weak-rso, sft-sigmoid_norm, rso-sigmoid_norm]
+    title: Four proxies
+    source: Sigmoid-norm in all rows. The proxy win rate is always that of the best proxy.
+    rows: [poorest-sft, poorest-rso, poor-sft, poor-rso, weak-sft, weak-rso, sft-sigmoid_norm, rso-sigmoid_norm]
   divergence:
     title: Plain samples, held less tightly
-    source: Sigmoid-norm and the better proxy in all three; gamma is 0.5 in the other two.
+    source: Sigmoid-norm and the best proxy in all three; gamma is 0.5 in the other two.
     rows: [sft-sigmoid_norm, sft-further, rso-sigmoid_norm]
+
+gains: {poorest-rso: poorest-sft, poor-rso: poor-sft, weak-rso: weak-sft, rso-sigmoid_norm: sft-sigmoid_norm}
 
 notes:
   - >-
     The paper's order appears with both losses: rejection sampling, then plain samples, then the annotator's pairs. After
     the adjustment for several comparisons, only rejection sampling over the annotator's pairs is clear.
   - >-
-    Rejection sampling gains 2.6 points of gold win rate over plain samples with the better proxy, and 2.0 with the weak
-    one. These proxies order 86% and 76% of the accepted pairs as gold does.
+    Rejection sampling gains 2 to 3 points of gold win rate over plain samples with the three proxies that order 73% to 86%
+    of the accepted pairs as gold does. With the poorest, at 53%, it shows no gain. The poor and the poorest proxy were
+    added when the other rows' results were known.
   - >-
     Rejection sampling also ends further from the SFT policy. Plain samples at gamma 0.3 go further still, and close half of
     the gap. That row was added when the first seed's results were known.
