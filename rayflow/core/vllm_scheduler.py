@@ -18,7 +18,7 @@ from vllm.v1.request import Request
 
 
 class PromptOnceScheduler(Scheduler):
-    """For an engine with one policy whose steps do not overlap, as on CPUs: what was scheduled earlier is computed."""
+    """It assumes one policy, and that a step ends before the next is scheduled, as on CPUs."""
 
     def __init__(self, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
