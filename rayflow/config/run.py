@@ -176,6 +176,7 @@ class PoolOptions(Options):
             one core and no GPU may use all cores at a lower priority. A worker that runs alone also uses all cores.
         num_gpus: GPUs per worker, all on one node; fractions share a GPU. On Ray, a worker with 0 sees no GPU.
         in_flight: shards that one worker processes concurrently. If unset, 2 for a judge's workers and 1 otherwise.
+            In an evaluation, shards with up to about 512 responses in total count as one.
         resources: custom Ray resources per worker, which pin it to the nodes that have them.
     """
 

@@ -233,20 +233,20 @@ class Pipeline:
         begun = [self._begin(stages) for stages in streams]
         monitor = ProgressMonitor(self._console, [count for stream in begun for count in stream.counts])
         limit = plan.config.max_failed_fraction
-        start = before = time.time()
+        start = time.time()
         monitor.check(limit)  # rows that have just failed again: no model is loaded for the rest
         with monitor.running():
             workers, pending = _one_stream(begun)
             if pending:  # none is left where only the stages' own commits are
                 self._runner.run_shards(workers, pending, check=lambda: monitor.check(limit))
         monitor.check(limit)
+        added = iter(
+            added_seconds(start, [each.tally.finished for stream in begun for each in stream.counts])
+        )
         for stream in begun:
             for count, spent in zip(stream.counts, stream.earlier, strict=True):
-                # Stages of a stream overlap: each is charged what it added, so that the times add up to the run's.
-                finish = count.tally.finished
-                seconds = spent + max(0.0, finish - before)
+                seconds = spent + next(added)
                 self._say("[green]✓[/]", count.artifact.commit(start, seconds, tally=count.tally))
-                before = max(before, finish)
                 self._with_failures += [count.artifact.name] if count.failed else []
         self._discard_answers(stage for stages in streams for stage in stages)
 
@@ -357,6 +357,14 @@ def _earlier(artifacts: Sequence[Artifact]) -> list[float]:
         spans += [(each.finished - each.seconds, each.finished) for _, each in done]
         totals.append(covered(spans))
     return [after - before for before, after in pairwise(totals)]
+
+
+def added_seconds(start: float, finishes: Sequence[float]) -> list[float]:
+    """Stages overlap: each is charged the time since another one finished, so that the times add up to the run's."""
+    added, before = [0.0] * len(finishes), start
+    for place in sorted(range(len(finishes)), key=finishes.__getitem__):
+        added[place], before = max(0.0, finishes[place] - before), max(before, finishes[place])
+    return added
 
 
 def covered(spans: Iterable[tuple[float, float]]) -> float:

@@ -300,8 +300,11 @@ class ProgressMonitor:
 
     def _print_line(self) -> None:
         parts = []
-        for each in self._stages:
+        for place, each in enumerate(self._stages):
             status, feeder = each.status, each.count.after
+            later = (other.status.state for other in self._stages[place + 1 :])
+            if status.state == "starting" and "running" in later:  # it may wait for a guest's samples
+                continue
             keeps_up = feeder is not None and not feeder.is_complete and feeder.done == status.done
             if status.state in ("starting", "running") and not keeps_up:
                 pace = status.pace()

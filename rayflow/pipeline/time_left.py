@@ -18,6 +18,10 @@ _ENOUGH_FINISHED = 0.1
 """Finished sequences for each running one, from which on their lengths say something about the others."""
 _GROWTH = 4
 """A running sequence is expected to reach this multiple of its length; fitted to lognormal lengths."""
+_STRAGGLER = 2
+"""Running sequences that have this multiple of the finished ones' mean length may loop until `max_tokens`."""
+_RECENT_S = 20.0
+"""The stragglers' token rate is that of so many seconds: it falls as the batch empties."""
 _WINDOW_S = 120.0
 _WINDOW_SHARDS = 6
 """The rate is that of the recent past, but of at least so many times a shard's duration."""
@@ -28,7 +32,8 @@ class Estimate:
     """How fast a stage goes; rates are 0 and the time is None as long as nothing is known.
 
     Attributes:
-        is_upper_bound: too few responses have ended to know their length, so all count as `max_tokens` long.
+        is_upper_bound: the running responses count as `max_tokens` long. Too few have ended to know their length, or
+            only stragglers are left.
     """
 
     rate: float = 0.0
@@ -81,7 +86,22 @@ class RateMeter:
         if not rate:
             return Estimate(tokens_per_second=tokens)
         left = max(max(0.0, rows + pool.rows_redone - done) / rate, 0.0 if is_all_started else shard_seconds)
+        if is_all_started and (tail := self._tail_seconds(total, latest, workers)) > left:
+            return Estimate(rate, tokens, tail, True)
         return Estimate(rate, tokens, left, is_upper_bound and by_tokens >= by_rows)
+
+    def _tail_seconds(self, total: Activity, latest: _Sample, workers: int) -> float:
+        """Until the stragglers reach `max_tokens`; 0 unless the running sequences are stragglers."""
+        running = total.sequences_started - total.sequences_finished
+        if not (running and total.sequences_finished and self._max_tokens):
+            return 0.0
+        so_far = (total.tokens - total.finished_tokens) / running
+        old = (each for each in reversed(self._samples) if latest.time - each.time >= _RECENT_S)
+        earlier = next((each for each in old if each.tokens < latest.tokens), None)
+        if earlier is None or so_far < _STRAGGLER * total.finished_tokens / total.sequences_finished:
+            return 0.0
+        seconds_per_token = (latest.seconds - earlier.seconds) / (latest.tokens - earlier.tokens) / workers
+        return running * max(0.0, self._max_tokens - so_far) * seconds_per_token
 
     def _rows_by_tokens(self, total: Activity) -> tuple[float, bool]:
         """The rows that the tokens amount to, and whether that is only their least number."""

@@ -59,8 +59,9 @@ class _Shard:
 class Counters:
     """The activity of one process, by stage. Safe to use from several threads.
 
-    One engine may serve several stages and cannot tell their tokens apart. Tokens and seconds therefore count for the
-    stage of the oldest shard in progress, and outside of any shard for the stage "".
+    One engine may serve several stages. Unless it names the stage, tokens count for that of the oldest shard in
+    progress, and outside of any shard for the stage "". Seconds count for that stage too, and for every other one that
+    has tokens and a shard in progress.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -70,17 +71,25 @@ class Counters:
         self._shards: list[_Shard] = []
         self._own: ContextVar[_Shard | None] = ContextVar("shard", default=None)
 
-    def count_tokens(self, tokens: int, started: int = 0, finished: Iterable[int] = ()) -> None:
+    def own_stage(self) -> str | None:
+        """The stage of the shard that this task or thread works on."""
+        shard = self._own.get()
+        return None if shard is None else shard.stage
+
+    def count_tokens(
+        self, tokens: int, started: int = 0, finished: Iterable[int] = (), stage: str | None = None
+    ) -> None:
         """Count tokens as they are generated.
 
         Args:
             tokens: new ones, of all sequences.
             started: sequences whose first token is among them.
             finished: the length of each sequence whose last token is among them.
+            stage: `own_stage()` of the task that requested them.
         """
         lengths = list(finished)
         with self._lock:
-            activity = self._current()
+            activity = self._current() if stage is None else self._of(stage)
             activity.tokens += tokens
             activity.sequences_started += started
             activity.sequences_finished += len(lengths)
@@ -129,8 +138,9 @@ class Counters:
 
     def _advance(self) -> None:
         now = self._clock()
-        if self._shards:
-            self._current().seconds += now - self._since
+        for name in {shard.stage for shard in self._shards}:
+            if name == self._shards[0].stage or self._of(name).tokens:
+                self._of(name).seconds += now - self._since
         self._since = now
 
     def _current(self) -> Activity:

@@ -31,6 +31,7 @@ class Pool:
         speed: of a worker, in tokens per second, shared by the sequences that it decodes.
         lengths: draws those of a row's sequences.
         batch: sequences that a worker decodes at once.
+        latency: seconds that a decoding step takes besides its tokens, so that a small batch is slow.
         reports: "tokens", "rows", only "shards", or "nothing", as Ray tasks do.
         starts: seconds after which each worker is ready.
         lost_at: when the first worker is lost.
@@ -42,6 +43,7 @@ class Pool:
     max_tokens: int = 0
     batch: int = 1
     in_flight: int = 1
+    latency: float = 0.0
     reports: str = "tokens"
     starts: tuple[float, ...] = (0.0,)
     lost_at: float = np.inf
@@ -70,7 +72,8 @@ class _Worker:
         if not running:
             return []
         before = self.made[:running].copy()
-        self.made[:running] = np.minimum(before + self.pool.speed / running, self.lengths[:running])
+        steps = 1 / (self.pool.latency + running / self.pool.speed)
+        self.made[:running] = np.minimum(before + steps, self.lengths[:running])
         ended = self.made >= self.lengths
         if self.pool.reports == "tokens":
             tokens = int(np.ceil(self.made[:running]).sum() - np.ceil(before).sum())

@@ -118,3 +118,16 @@ def test_a_stall_makes_the_time_longer() -> None:
         return RateMeter().estimate(PoolActivity().with_worker(done), 40, 10, now=seconds).seconds_left
 
     assert left(10) == 90 and left(15) == 85 and left(100) == 400
+
+
+def test_responses_that_loop_get_an_upper_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As on IFEval: 7% reach the limit, long after the others have ended."""
+
+    def lengths(rng):
+        return np.array([1280]) if rng.random() < 0.07 else spread(90, 1280, number=1)(rng)
+
+    pool = Pool("sample", 400, lengths, max_tokens=1280, batch=256, in_flight=68, latency=0.1)
+    history, _ = simulate([pool], 68, monkeypatch)
+    for second in range(len(history) // 2, len(history) - 30):
+        said = history[second][0]
+        assert said.is_upper_bound and said.seconds_left == pytest.approx(len(history) - second, rel=1 / 3)

@@ -35,12 +35,32 @@ def test_the_fake_engine_counts_during_its_latency(monkeypatch: pytest.MonkeyPat
     assert (found.sequences_finished, found.rows_closed) == (64, 2) and len(seen) >= 10
 
 
-def test_vllm_outputs_are_counted_until_their_request_has_ended() -> None:
+def output_processor():
     states = dict.fromkeys("ab")
     processor = SimpleNamespace(
-        request_states=states, process_outputs=lambda outputs, ends="": [states.pop(name) for name in ends]
+        request_states=states,
+        add_request=lambda request: None,
+        process_outputs=lambda outputs, ends="": [states.pop(name) for name in ends],
     )
     count_generated_tokens(processor)
+    return processor
+
+
+def test_two_stages_on_one_vllm_engine_get_their_own_tokens() -> None:
+    processor = output_processor()
+    step = [SimpleNamespace(request_id=name, new_token_ids=[7] * num) for name, num in (("a", 1), ("b", 2))]
+    with counted_shard("host", 1):
+        processor.add_request(step[0])
+        with counted_shard("guest", 1):
+            processor.add_request(step[1])
+            processor.process_outputs(step, ends="b")
+            found = COUNTERS.snapshot()
+    assert (found["host"].tokens, found["host"].sequences_finished) == (1, 0)
+    assert (found["guest"].tokens, found["guest"].finished_tokens) == (2, 2) and found["guest"].seconds > 0
+
+
+def test_vllm_outputs_are_counted_until_their_request_has_ended() -> None:
+    processor = output_processor()
     step = [SimpleNamespace(request_id=name, new_token_ids=[7]) for name in "ab"]
     with counted_shard("vllm outputs", 0):
         for ends in ("", "a", ""):
@@ -51,7 +71,8 @@ def test_vllm_outputs_are_counted_until_their_request_has_ended() -> None:
     )
 
 
-def test_an_interrupt_leaves_no_shard_open_to_take_later_tokens() -> None:
+@pytest.mark.parametrize("bundles", [[range(1), range(1, 2)], [range(2)]])
+def test_an_interrupt_leaves_no_shard_open_to_take_later_tokens(bundles) -> None:
     async def run(index: int) -> None:
         if index:
             raise KeyboardInterrupt
@@ -62,9 +83,10 @@ def test_an_interrupt_leaves_no_shard_open_to_take_later_tokens() -> None:
                 for _ in range(10):  # an engine takes some turns of the loop to abort its requests
                     await asyncio.sleep(0)
 
-    worker = SimpleNamespace(run=run)
+    stage = SimpleNamespace(pool=SimpleNamespace(in_flight=2), bundle_rows=512)
+    worker = SimpleNamespace(run=run, stage=stage, owner=lambda index: (worker, index))
     with pytest.raises(KeyboardInterrupt):
-        asyncio.run(run_concurrently([(worker, 0), (worker, 1)], 2, lambda: None))
-    with counted_shard("after the interrupt", 1):
+        asyncio.run(run_concurrently(worker, bundles, lambda: None))
+    with counted_shard(f"after {bundles}", 1):
         count_tokens(3)
-    assert COUNTERS.snapshot()["after the interrupt"].tokens == 3
+    assert COUNTERS.snapshot()[f"after {bundles}"].tokens == 3

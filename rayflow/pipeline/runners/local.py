@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from rayflow.config import ComputeOptions, PoolOptions
 from rayflow.pipeline.runners.base import Metrics, OnStep
+from rayflow.pipeline.runners.bundles import bundles, gather_and_unwind, run_bundle
 from rayflow.pipeline.runners.resident import Residents, release_memory
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
 from rayflow.runtime.hardware import free_gpu_memory
@@ -40,14 +41,13 @@ class LocalRunner:
         """Stage by stage; within a stage, `in_flight` shards at once."""
         for worker in workers:
             done = {id(each): each.target.shards.committed() for each in worker.all}
-            owners = (worker.owner(index) for index in shards)
-            pending = [(owner, index) for owner, index in owners if owner and index not in done[id(owner)]]
+            owners = ((index, *worker.owner(index)) for index in shards)
+            left = [index for index, owner, own in owners if owner and own not in done[id(owner)]]
+            pending = bundles(worker, left)
             if pending and self._residents is not None:
                 self._residents.begin(worker)
                 try:
-                    self._residents.run(
-                        worker.stage, run_concurrently(pending, worker.stage.pool.in_flight, check)
-                    )
+                    self._residents.run(worker.stage, run_concurrently(worker, pending, check))
                 except BaseException:
                     self.release()  # cancels the shards in flight
                     raise
@@ -56,7 +56,7 @@ class LocalRunner:
             elif pending:
                 worker.setup()
                 try:
-                    asyncio.run(run_concurrently(pending, worker.stage.pool.in_flight, check))
+                    asyncio.run(run_concurrently(worker, pending, check))
                 finally:
                     worker.stage.close()
                     free_gpu_memory()
@@ -93,22 +93,12 @@ class LocalRunner:
         """Nothing to free."""
 
 
-async def run_concurrently(
-    shards: Sequence[tuple[ShardWorker, int]], in_flight: int, check: Callable[[], None]
-) -> None:
-    """Each shard through its worker, at most `in_flight` at a time."""
-    waiting = iter(shards)
+async def run_concurrently(worker: ShardWorker, pending: Sequence[range], check: Callable[[], None]) -> None:
+    """Each bundle through the worker or its guest, at most `in_flight` at a time."""
+    waiting = iter(pending)
 
     async def take() -> None:
-        for worker, index in waiting:  # one iterator for all: a shard is taken once
-            await worker.run(index)
-            check()
+        for bundle in waiting:  # one iterator for all: a bundle is taken once
+            await run_bundle(worker, bundle, lambda *_: check())
 
-    tasks = [asyncio.create_task(take()) for _ in range(min(in_flight, len(shards)))]
-    try:
-        await asyncio.gather(*tasks)
-    finally:
-        for task in tasks:
-            task.cancel()
-        # A KeyboardInterrupt from here stops the loop at once: shards that had not unwound would stay open.
-        await asyncio.gather(*tasks, return_exceptions=True)
+    await gather_and_unwind(take() for _ in range(min(worker.stage.pool.in_flight, len(pending))))

@@ -151,6 +151,11 @@ class ShardStage(Stage):
     reads: ClassVar[type[Row]]
     resident = False
 
+    @property
+    def bundle_rows(self) -> int:
+        """Rows that a worker should take at a time, if its shards are smaller (see `runners.bundles`)."""
+        return 1
+
     def setup(self) -> None:
         """Load what the worker needs."""
 

@@ -49,6 +49,9 @@ from rayflow.pipeline.stages.base import CheckContext, Resources, ShardStage, fa
 from rayflow.runtime.activity import counted_row
 from rayflow.runtime.native_libs import lacking
 
+_BUNDLE_SEQUENCES = 512
+"""With the default `in_flight` of 3, two bundles fill a GPU's batch while the third waits for its longest response."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Origin:
@@ -104,6 +107,12 @@ class SampleStage(ShardStage):
     def models(self) -> tuple[str, ...]:
         """The policy, unless a stage of this run made it or its weights are elsewhere."""
         return (self.model,) if self._declared.local_weights and not self.model_is_input else ()
+
+    @property
+    def bundle_rows(self) -> int:
+        """An evaluation uses the pool that was sized for training, but has few responses for each prompt."""
+        is_evaluation = self.side and self.origin is None and not self._declared.endpoint
+        return _BUNDLE_SEQUENCES // self.sampling.num_candidates if is_evaluation else 1
 
     @property
     def _declared(self) -> EngineNeeds:

@@ -25,6 +25,7 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 from rayflow.config import PoolOptions
 from rayflow.errors import BudgetError, EngineDeadError
+from rayflow.pipeline.runners.bundles import bundles
 from rayflow.pipeline.runners.ray.heartbeat import interval_for
 from rayflow.pipeline.runners.ray.resident_worker import ResidentWorker
 from rayflow.pipeline.runners.ray.stream import REFUSALS, StreamOptions, explain, is_one_cpu_worker, watched
@@ -223,9 +224,9 @@ class ResidentPool:
             self._actor(slot).begin.remote([workers[place] for place in own], logs, alone, *beats): slot
             for slot, own in stages.items()
         }
-        waiting = [deque(shards), *(deque[int]() for _ in workers[1:])]
+        waiting = [deque(bundles(workers[0], shards)), *(deque[range]() for _ in workers[1:])]
         free = [deque[Slot]() for _ in workers]
-        running: dict[Any, tuple[int, Slot, int]] = {}
+        running: dict[Any, tuple[int, Slot, range]] = {}
         while starting or running:
             pending = [*running, *starting]
             ray.wait(pending)
@@ -237,16 +238,16 @@ class ResidentPool:
                     for place in stages[slot]:
                         free[place] += [slot] * _pool_of(workers[place].stage).in_flight
                     continue
-                place, slot, index = running.pop(done)
+                place, slot, bundle = running.pop(done)
                 free[place].append(slot)
                 if place + 1 < len(workers):
-                    waiting[place + 1].append(index)
+                    waiting[place + 1].append(bundle)
                 else:
                     check()
             for place in range(len(workers)):
                 for slot in _least_busy_first(free[place], len(waiting[place])):
-                    index = waiting[place].popleft()
-                    running[slot.actor.run.remote(stages[slot].index(place), index)] = place, slot, index
+                    bundle = waiting[place].popleft()
+                    running[slot.actor.run.remote(stages[slot].index(place), bundle)] = place, slot, bundle
         for done in [slot.actor.end.remote() for slot in stages]:
             _result(done, workers, self._logs, is_start=True)
 

@@ -23,6 +23,7 @@ from rayflow.pipeline.runners.ray.environment import work_in
 
 import ray
 
+from rayflow.pipeline.runners.bundles import run_bundle
 from rayflow.pipeline.runners.ray.checkpoints import PREFIX, ResidentStore
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, heartbeats
 from rayflow.pipeline.runners.ray.monitor import record
@@ -115,21 +116,19 @@ class ResidentWorker:
             for worker in self._workers:
                 self._residents.begin(worker)
 
-    async def run(self, place: int, index: int) -> None:
-        """Commit shard `index` of the stream in the stage `workers[place]`."""
+    async def run(self, place: int, bundle: range) -> None:
+        """Commit a bundle of the stream's shards in the stage `workers[place]`."""
         try:
-            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run(place, index), self._loop))
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self._run(place, bundle), self._loop))
         except Exception:
             self._log.send()
             raise
 
-    async def _run(self, place: int, index: int) -> None:
+    async def _run(self, place: int, bundle: range) -> None:
         if self._idle:
             leave_cores_to_others()
         self._use_cores(self._takes_all_cores)
-        owner, own = self._workers[place].owner(index)
-        if owner is not None:
-            record(owner, await owner.run(own))
+        await run_bundle(self._workers[place], bundle, record)
 
     async def end(self) -> None:
         """After the step's last shard."""

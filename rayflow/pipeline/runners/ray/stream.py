@@ -35,6 +35,7 @@ from rayflow.config import PoolOptions
 from rayflow.config.run import WorkerRange
 from rayflow.core.formatting import count
 from rayflow.errors import EngineDeadError, RayflowError, StageError
+from rayflow.pipeline.runners.bundles import bundles, run_bundle
 from rayflow.pipeline.runners.ray.heartbeat import (
     count_failed_start,
     forget_failed_starts,
@@ -117,10 +118,8 @@ class ShardActor:
         elif self._alone:
             compute_on_all_cores()
         try:
-            for index in batch["shard"]:
-                owner, own = self._worker.owner(int(index))
-                if owner is not None:
-                    record(owner, await owner.run(own))
+            for bundle in _bundles_of(batch):
+                await run_bundle(self._worker, bundle, record)
         except EngineDeadError as error:
             # An actor whose engine died would go on failing every shard. Ending the process makes Ray start
             # a fresh one and give it the same shards again.
@@ -142,11 +141,13 @@ def run_task(batch: Batch, worker: ShardWorker, folder: str) -> Batch:
     """Commit the shards of `batch` in a stage that holds nothing."""
     _begin(worker, folder)
     worker.setup()
-    for index in batch["shard"]:
-        owner, own = worker.owner(int(index))
-        if owner is not None:
-            record(owner, asyncio.run(owner.run(own)))
+    for bundle in _bundles_of(batch):
+        asyncio.run(run_bundle(worker, bundle, record))
     return batch
+
+
+def _bundles_of(batch: Batch) -> list[range]:
+    return [range(start, stop) for start, stop in zip(batch["shard"], batch["stop"], strict=True)]
 
 
 def _begin(worker: ShardWorker, folder: str) -> None:
@@ -214,7 +215,8 @@ def _run_pipeline(
     pools = [worker.stage.pool for worker in workers if worker.stage.actor]
     budgets = (failed_starts_allowed(pool, options.max_restarts) for pool in pools)
     context.max_consecutive_actor_init_deaths = max(budgets, default=0)
-    data = ray.data.from_items([{"shard": index} for index in shards], override_num_blocks=len(shards))
+    items = [{"shard": bundle.start, "stop": bundle.stop} for bundle in bundles(workers[0], shards)]
+    data = ray.data.from_items(items, override_num_blocks=len(items))
     alone, channel = is_one_cpu_worker(pools), secrets.token_hex(8)
     for worker in workers:
         data = _add(data, worker, options, alone, channel)
