@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -20,6 +20,24 @@ RISE = 0.15
 """How much the fraction of responses with one fault may rise."""
 MAX_PROMPTS = 2_000
 """Prompts that are looked at: enough to tell such a rise, in a few seconds."""
+PHRASE_WORDS = 4
+PHRASE_RISE = 0.25
+"""How much the fraction of prompts whose response has one phrase may rise."""
+PHRASE_MIN_PROMPTS = 10
+"""Fewer responses share a phrase by chance."""
+
+
+@dataclass(frozen=True)
+class SharedPhrase:
+    """A phrase that the policy writes for many prompts, although they do not contain it.
+
+    Attributes:
+        baseline, policy: the fraction of prompts whose first response has it.
+    """
+
+    text: str
+    baseline: float
+    policy: float
 
 
 @dataclass(frozen=True)
@@ -47,6 +65,7 @@ class Collapse:
 
     baseline: TextStats
     policy: TextStats
+    shared_phrase: SharedPhrase | None = None
 
     @property
     def signs(self) -> list[str]:
@@ -70,8 +89,13 @@ class Collapse:
 
     @property
     def warning(self) -> str:
-        """The signs as the first sentences of a report; "" without any."""
-        signs = "; ".join(self.signs)
+        """The signs, or else the shared phrase, as the first sentences of a report; "" without any."""
+        signs, phrase = "; ".join(self.signs), self.shared_phrase
+        if phrase and not signs:  # not a sign itself: a reward may ask for it, as for "the final answer is"
+            return (
+                f'{percent(phrase.policy, 0)} of responses contain "{phrase.text}" (before: '
+                f"{percent(phrase.baseline, 0)}). Unless the task asks for that phrase, this is mode collapse."
+            )
         return signs and f"Signs of collapse: {signs}. Read the responses before you trust the numbers."
 
     def summary(self) -> dict[str, Any]:
@@ -82,7 +106,30 @@ class Collapse:
 def collapse(rows: Sequence[tuple[Responses, Responses]], topic_column: str | None = None) -> Collapse:
     """Compare (policy, baseline) responses by prompt; `topic_column` is used where a row has it."""
     policy, baseline = zip(*rows[:: -(-len(rows) // MAX_PROMPTS)], strict=True)
-    return Collapse(_text_stats(baseline, topic_column), _text_stats(policy, topic_column))
+    stats = _text_stats(baseline, topic_column), _text_stats(policy, topic_column)
+    return Collapse(*stats, _shared_phrase(baseline, policy))
+
+
+def _shared_phrase(baseline: Sequence[Responses], policy: Sequence[Responses]) -> SharedPhrase | None:
+    """The phrase whose frequency rose most, if it rose by more than `PHRASE_RISE`."""
+    before, after = (
+        Counter(phrase for row in rows for phrase in _own_phrases(row)) for rows in (baseline, policy)
+    )
+    frequent = sorted(phrase for phrase, num in after.items() if num >= PHRASE_MIN_PROMPTS)
+    text = max(frequent, key=lambda phrase: after[phrase] - before[phrase], default="")
+    if after[text] - before[text] <= PHRASE_RISE * len(policy):
+        return None
+    return SharedPhrase(text, before[text] / len(policy), after[text] / len(policy))
+
+
+def _own_phrases(row: Responses) -> set[str]:
+    """Those of the first response that are not in the prompt."""
+
+    def phrases(text: str) -> set[str]:
+        words = split_words(text)
+        return {" ".join(words[at : at + PHRASE_WORDS]) for at in range(len(words) - PHRASE_WORDS + 1)}
+
+    return phrases("".join(row.responses[:1])) - phrases(row.text)
 
 
 def _text_stats(rows: Sequence[Responses], topic_column: str | None) -> TextStats:

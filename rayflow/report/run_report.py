@@ -362,7 +362,7 @@ def summary(data: ReportData) -> dict[str, Any]:
             (`beta`, and the mean `ess` and `kl` at it; not there where beta was given as a number); `outcomes`,
             `adaptive` and `tasks`, with a verifier, adaptive sampling and a reward by task;
         `benchmarks`: see `benchmarks.benchmarks_summary`;
-        `gains`: see `gains.gains_summary`; `collapse`: `baseline` and `policy` (`TextStats`), and `signs`;
+        `gains`: see `gains.gains_summary`; `collapse`: `baseline` and `policy` (`TextStats`), `shared_phrase`, `signs`;
         `criteria`, `origins` (see the files of these names) and `gpu_hours`, each only in a run that has any;
         `position_bias`: list of `source`, `num_comparisons`, `changed` (share), `mean_difference`;
         `pairing`: `num_pairs`, `num_prompts`, `num_by_ranker`, `num_left_out`, `margin` (mean);

@@ -47,3 +47,22 @@ def test_loops_of_the_baseline_do_not_count_as_length(after, has_shrunk):
     pairs = zip(TOPICS, befores, strict=True)
     result = collapse([(answers(topic, after), answers(topic, before)) for topic, before in pairs])
     assert ("shrank" in result.warning) == has_shrunk
+
+
+@pytest.mark.parametrize(
+    ("after", "num_prompts", "phrase"),
+    [
+        ("With {topic} around, the air is sweet {topic}.", 12, "around the air is"),
+        ("With {topic} around, the air is sweet {topic}.", 9, None),
+        ("{topic}: tell a curious child, {topic} fans say {topic}.", 12, None),  # the prompt's own words
+        ("There is a lot to know about {topic} today.", 12, None),  # the baseline's too
+    ],
+)
+def test_a_phrase_that_many_responses_share_is_named_but_is_no_sign(after, num_prompts, phrase):
+    before = "There is a lot to know about {topic} indeed."
+    topics = [f"comet{number}" for number in range(num_prompts)]
+    result = collapse([(answers(topic, after), answers(topic, before)) for topic in topics])
+    assert not result.signs and bool(result.warning) == bool(phrase)
+    if phrase:
+        assert f'100% of responses contain "{phrase}" (before: 0%)' in result.warning
+        assert result.summary()["shared_phrase"] == {"text": phrase, "baseline": 0, "policy": 1}

@@ -18,7 +18,7 @@ from pathlib import Path
 import numpy as np
 
 from rayflow.core.rows import Prompt
-from rayflow.core.stats import bootstrap_ratio
+from rayflow.core.stats import bootstrap_mean
 from rayflow.core.text import split_words
 from rayflow.rewards.base import guard_faults, reward_needs
 from rayflow.rewards.guards import COPIED, OFF_TOPIC, REPETITIVE, TOO_SHORT
@@ -89,7 +89,7 @@ def gain(before: Verdicts, after: Verdicts) -> str:
         50 * (all(new) - all(old) + (sum(new) - sum(old)) / mean_size)
         for old, new in zip(before, after, strict=True)
     ]
-    mean, low, high = bootstrap_ratio(np.array(changes), np.ones(len(changes)), np.random.default_rng(0))
+    mean, low, high = bootstrap_mean(np.array(changes), np.random.default_rng(0))
     return f"{mean:+.1f} [{low:.1f}, {high:.1f}]"
 
 
