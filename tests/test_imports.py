@@ -52,6 +52,7 @@ ONLY_IN = {
     "vllm": [
         "engines/vllm.py",
         "rewards/vllm_scorer.py",
+        "models/vllm/cpu_lora.py",
         "models/vllm/executor.py",
         "models/vllm/reload.py",
         "models/vllm/scheduler.py",
@@ -94,6 +95,7 @@ LOADED_LATE = (
     ),
     "rayflow.models.attention.",
     "rayflow.models.packed_weights",
+    "rayflow.models.vllm.cpu_lora",
     "rayflow.models.vllm.executor",
     "rayflow.models.vllm.scheduler",
 )

@@ -145,6 +145,8 @@ class VllmEngine:
         self._lora_arguments = adapter_arguments(model)
         arguments = self._lora_arguments | self._arguments(path, self._is_cpu)
         self._use_adapter(model)
+        if self._lora_arguments and self._is_cpu:
+            arguments.setdefault("worker_cls", "rayflow.models.vllm.cpu_lora.LoraWorker")
         if self._is_resident and self._is_cpu:
             arguments.setdefault("worker_extension_cls", reload.WORKER_EXTENSION)
         elif self._is_resident:
