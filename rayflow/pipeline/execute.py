@@ -64,6 +64,7 @@ class Pipeline:
         self._console = console
         self._is_started = False
         self._with_failures: list[str] = []
+        self._listed: set[str] = set()
         self._account: Account | None = None
         self._with_runner = ExitStack()
 
@@ -103,6 +104,7 @@ class Pipeline:
             store_config(plan.config)
             code.store(plan)
             self._is_started, self._with_failures, self._account = False, [], None
+            self._listed.clear()
             try:
                 retry = Retry(plan, lambda worker, rows: self._run_rows(worker, rows, only), self._console)
                 retry.merge_leftovers()
@@ -173,10 +175,10 @@ class Pipeline:
             todo = []
             for stage in step:
                 artifact = self._plan.artifacts[stage.name]
-                if artifact.committed:
-                    self._say("[dim]✓[/]", artifact.manifest(), "[dim]stored[/]")
-                else:
+                if not artifact.committed:
                     todo.append(stage)
+                elif stage.name not in self._listed:  # else it has run ahead, beside an earlier stage
+                    self._say("[dim]✓[/]", artifact.manifest(), "[dim]stored[/]")
             self._check_inputs(todo)
             if edits := edits_since(
                 code, (stage.name for stage in todo)
@@ -285,6 +287,7 @@ class Pipeline:
         self._discard_answers([stage])
 
     def _say(self, mark: str, manifest: Manifest, note: str = "") -> None:
+        self._listed.add(manifest.name)
         rows = f"{manifest.num_rows:,} rows" if manifest.num_rows else ""
         failed = f"[yellow]{manifest.num_failed} failed or dropped[/]" if manifest.num_failed else ""
         took = note or duration(manifest.seconds)

@@ -86,22 +86,28 @@ class RateMeter:
         if not rate:
             return Estimate(tokens_per_second=tokens)
         left = max(max(0.0, rows + pool.rows_redone - done) / rate, 0.0 if is_all_started else shard_seconds)
-        if is_all_started and (tail := self._tail_seconds(total, latest, workers)) > left:
-            return Estimate(rate, tokens, tail, True)
+        tail, is_bound = self._tail_seconds(total, latest, workers)
+        if is_all_started and tail > left:
+            return Estimate(rate, tokens, tail, is_bound)
         return Estimate(rate, tokens, left, is_upper_bound and by_tokens >= by_rows)
 
-    def _tail_seconds(self, total: Activity, latest: _Sample, workers: int) -> float:
-        """Until the stragglers reach `max_tokens`; 0 unless the running sequences are stragglers."""
+    def _tail_seconds(self, total: Activity, latest: _Sample, workers: int) -> tuple[float, bool]:
+        """For the running sequences at their recent token rate, and whether that is an upper bound.
+
+        The rate falls as the batch empties, or fills with another stage's requests. 0 while they are still short.
+        """
         running = total.sequences_started - total.sequences_finished
         if not (running and total.sequences_finished and self._max_tokens):
-            return 0.0
+            return 0.0, False
         so_far = (total.tokens - total.finished_tokens) / running
         old = (each for each in reversed(self._samples) if latest.time - each.time >= _RECENT_S)
         earlier = next((each for each in old if each.tokens < latest.tokens), None)
-        if earlier is None or so_far < _STRAGGLER * total.finished_tokens / total.sequences_finished:
-            return 0.0
+        are_stragglers = so_far >= _STRAGGLER * total.finished_tokens / total.sequences_finished
+        if earlier is None or not (are_stragglers or so_far >= self._max_tokens / 2):
+            return 0.0, False
         seconds_per_token = (latest.seconds - earlier.seconds) / (latest.tokens - earlier.tokens) / workers
-        return running * max(0.0, self._max_tokens - so_far) * seconds_per_token
+        to_the_limit = running * max(0.0, self._max_tokens - so_far) * seconds_per_token
+        return (to_the_limit, True) if are_stragglers else (to_the_limit / 2, False)
 
     def _rows_by_tokens(self, total: Activity) -> tuple[float, bool]:
         """The rows that the tokens amount to, and whether that is only their least number."""

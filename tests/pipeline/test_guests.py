@@ -66,7 +66,7 @@ def test_one_engine_answers_both_and_stores_what_two_would(evaluated: dict, engi
     told = go(together)
     assert len(engines) == 3
     assert tables(together) == tables(apart)
-    assert [line.split()[1] for line in told.splitlines() if line.startswith("✓")].count("eval-prompts") == 2
+    assert [line.split()[1] for line in told.splitlines() if line.startswith("✓")].count("eval-prompts") == 1
 
 
 def test_another_policy_has_an_engine_of_its_own(evaluated: dict, engines: list[str]) -> None:

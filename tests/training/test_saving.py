@@ -58,6 +58,11 @@ def test_settings_of_generation_that_contradict_each_other_are_kept(
     assert AutoModelForCausalLM.from_pretrained(saved).generation_config.top_p == 0.6
 
 
+def test_whoever_may_read_the_config_may_read_the_weights(tiny_model, groups, tmp_path):
+    saved = run(small_job(tiny_model, groups, tmp_path / "out"))
+    assert (saved / "model.safetensors").stat().st_mode == (saved / "config.json").stat().st_mode
+
+
 def test_what_prepares_images_is_copied(model: Path, groups: Path, tmp_path: Path) -> None:
     """vLLM asks for it when a model that sees is only to write."""
     change(model / "preprocessor_config.json", size=28)

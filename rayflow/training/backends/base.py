@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import shutil
 import warnings
@@ -15,7 +16,7 @@ import torch
 
 from rayflow.errors import ModelError
 from rayflow.models.chat.turn_end import save_stop_tokens
-from rayflow.models.resolve import base_of, file_of
+from rayflow.models.resolve import CHECKSUMS, base_of, file_of
 from rayflow.storage.paths import Place, as_place, copy, delete
 from rayflow.training.adapters import is_adapted
 from rayflow.training.checkpoints import committed_folder, write_checksums
@@ -174,6 +175,10 @@ def write_model(
                 raise SavedModelError(f"{error} Its files are kept in {rejected_path(folder)}.") from error
             expected.probe.report_progress()
         write_checksums(partial)
+        # safetensors ignores the umask and lets only the owner read, which locks out a server's account.
+        for weights in partial.glob("*.safetensors"):
+            with contextlib.suppress(OSError):  # some mounts have no permissions
+                shutil.copymode(partial / CHECKSUMS, weights)
 
 
 def _write_files(
