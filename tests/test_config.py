@@ -218,6 +218,7 @@ def test_the_resolved_configuration_reads_back_as_itself(file: Path, tmp_path: P
         ("train.gradient_accumulation_steps=4", "steps: unknown key. It follows from batch_size"),
         ("train.bf16=true", "train.bf16: unknown key. Set precision: bfloat16."),
         ("train.warmup_steps=10", "'warmup_fraction'? It is a fraction of all optimizer steps"),
+        ("sample.sources=[{name: a, min_tokens: 99999}]", "sample: sources.0: min_tokens (99999) leaves"),
         ("train.max_steps=10", "Set num_epochs: there is no limit"),
         ("train.save_steps=10", "unknown key. Did you mean 'checkpoint_every_steps'?"),
         ("train.max_completion_length=9", "unknown key. Did you mean 'sample.max_tokens'?"),

@@ -7,7 +7,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Annotated, Any, Literal
 
-from pydantic import BeforeValidator, Field, ValidationInfo, model_serializer, model_validator
+from pydantic import (
+    BeforeValidator,
+    Field,
+    ValidationError,
+    ValidationInfo,
+    model_serializer,
+    model_validator,
+)
 
 from rayflow.core.compatibility import Earlier, completed, renamed
 from rayflow.core.options import STORED, EngineOptions, KindOptions, Options
@@ -192,6 +199,7 @@ class SampleOptions(SamplingOptions):
         names = [source.origin.lower() for source in self.sources]
         if twice := next((name for name in names if names.count(name) > 1), None):
             raise ValueError(f"two sources are called '{twice}': give each a different name")
+        self.resolved_sources  # noqa: B018 - checks each source with the values that it inherits
         return self
 
     @property
@@ -208,7 +216,11 @@ class SampleOptions(SamplingOptions):
 
     def _resolved(self, source: SourceOptions, key: str) -> Source:
         own = {name: value for name, value in source.values_of(SamplingOptions).items() if value is not None}
-        sampling = SamplingOptions(**self.values_of(SamplingOptions) | own)
+        try:
+            sampling = SamplingOptions(**self.values_of(SamplingOptions) | own)
+        except ValidationError as error:  # valid alone, but not with the values that the source inherits
+            reason = error.errors()[0]["msg"].removeprefix("Value error, ")
+            raise ValueError(f"{key.removeprefix('sample.')}: {reason}") from None
         given = {name for name in PARAMETERS if name in own or name in self.model_fields_set}
         values = sampling.model_dump(mode="json", include=given)
         return Source(

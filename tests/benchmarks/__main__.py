@@ -15,6 +15,7 @@ NAMES = (
     "online",
     "methods",
     "sample",
+    "lora",
     "score",
     "select",
     "train",

@@ -57,6 +57,7 @@ def prepare(output: Path, arguments: argparse.Namespace) -> tuple[RunConfig, dic
         "prompts": {"train": {"path": str(output / "train.jsonl")}, "evaluation": None},
         "sample": {"num_candidates": NUM_CANDIDATES, "engine": {"dtype": "bfloat16"}},
         "train": {"precision": "bfloat16", "num_epochs": 1},
+        "evaluate": {"temperature": None},
         "compute": {"runner": "local"},
     }
     (output / "task.yaml").write_text(yaml.safe_dump(settings))

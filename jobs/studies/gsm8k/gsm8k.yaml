@@ -24,7 +24,7 @@ train:
 
 evaluate:
   benchmarks:
-    - {name: gsm8k, limit: 400, max_tokens: 320, prompt_template: "{question}"}
+    - {name: gsm8k, max_tokens: 320, prompt_template: "{question}"}
 
 compute:
   runner: local

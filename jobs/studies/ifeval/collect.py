@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from rayflow.core.rows import Responses
+from rayflow.errors import RayflowError
 from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.run_dir import last_round
 from rayflow.pipeline.stages.base import read_rows
@@ -23,6 +24,8 @@ from rayflow.pipeline.stages.base import read_rows
 def responses(run: Path, side: str, model: str) -> Iterator[dict[str, Any]]:
     """One row for each question. `side` is "baseline" or "policy"."""
     artifacts = open_plan(last_round(run)).artifacts
+    if "bench-ifeval-prompts" not in artifacts:
+        raise SystemExit(f"{run} has no benchmark ifeval. Add it to evaluate.benchmarks.")
     stages = [artifacts["bench-ifeval-prompts"], artifacts[f"bench-ifeval-sample-{side}"]]
     for shard in range(stages[1].manifest().num_shards):
         for row in read_rows(stages, shard, Responses):
@@ -35,6 +38,8 @@ def main() -> None:
     parser.add_argument("runs", nargs="+", metavar="MODEL=RUN")
     parser.add_argument("--no-before", action="store_true", help="leave out the untrained model")
     arguments = parser.parse_args()
+    if not all("=" in each for each in arguments.runs):
+        parser.error("name each run's model, as in seed-1=runs/ifeval")
     runs = {model: Path(run) for model, _, run in (each.partition("=") for each in arguments.runs)}
     rows = [] if arguments.no_before else list(responses(next(iter(runs.values())), "baseline", "before"))
     for model, run in runs.items():
@@ -44,4 +49,7 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    try:
+        main()
+    except (RayflowError, OSError) as error:
+        raise SystemExit(str(error)) from error

@@ -1,6 +1,6 @@
 """The perplexity of models on ordinary text, which shows how much of the language model fine-tuning has cost.
 
-python jobs/studies/ifeval/perplexity.py text.txt HuggingFaceTB/SmolLM2-135M-Instruct runs/ifeval/round-2/06-train/model
+python jobs/studies/ifeval/perplexity.py text.txt HuggingFaceTB/SmolLM2-135M-Instruct runs/ifeval/round-2/07-train/model
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ def main() -> None:
     parser.add_argument("models", nargs="+")
     parser.add_argument("--windows", type=int, default=12, help=f"of {WINDOW} tokens each")
     arguments = parser.parse_args()
+    if not arguments.text.is_file():
+        parser.error(f"{arguments.text} is not a file")
     text = arguments.text.read_text(encoding="utf-8", errors="replace")[: arguments.windows * WINDOW * 20]
     for name in arguments.models:
         print(f"{perplexity(name, text, arguments.windows):.2f}  {name}")

@@ -20,6 +20,7 @@ import numpy as np
 from rayflow.core.rows import Prompt
 from rayflow.core.stats import bootstrap_mean
 from rayflow.core.text import split_words
+from rayflow.errors import RayflowError
 from rayflow.rewards.base import guard_faults, reward_needs
 from rayflow.rewards.guards import COPIED, OFF_TOPIC, REPETITIVE, TOO_SHORT
 from rayflow.rewards.verifiers.constraints import ConstraintsVerifier
@@ -28,6 +29,7 @@ from rayflow.sources.read import read
 
 HERE = Path(__file__).parent
 FILES = ("responses.jsonl.gz", "controls.jsonl.gz")
+NUM_PROMPTS = 541
 HELD_OUT = (
     "capital_word_frequency",
     "constrained_response",
@@ -199,7 +201,13 @@ def drawing(met: Mapping[str, Mapping[str, list[bool]]]) -> str:
 
 
 def load_prompts(path: str) -> list[Prompt]:
-    return [row for row in read(PromptSource(path=path), Prompt) if isinstance(row, Prompt)]
+    try:
+        prompts = [row for row in read(PromptSource(path=path), Prompt) if isinstance(row, Prompt)]
+    except RayflowError as error:
+        raise SystemExit(str(error)) from error
+    if len(prompts) != NUM_PROMPTS or not all("key" in each.columns for each in prompts):
+        raise SystemExit(f"{path} is not IFEval, which has {NUM_PROMPTS} prompts with a `key` each.")
+    return prompts
 
 
 def main() -> None:

@@ -36,7 +36,8 @@ _MARKER = re.compile(
 )
 _HEADING = re.compile(r"[^\W\d_]{3}")
 _DISPLAY_MATH = re.compile(r"\\\[.*?\\\]|\$\$.*?\$\$", re.S)
-_SENTENCE_END = re.compile(r"(?<=[.!?])(?<!\b[ap]\.m\.)[*_]{0,2}\s+(?=[*_]{0,2}[A-Z])|\n|(?<=。)")
+_ABBREVIATION = r"(?<!\b[ap]\.m\.)(?<!\b(?:Mr|Ms|Dr)\.)(?<!\bMrs\.)"
+_SENTENCE_END = re.compile(rf"(?<=[.!?]){_ABBREVIATION}[*_]{{0,2}}\s+(?=[*_]{{0,2}}[A-Z])|\n|(?<=。)")
 
 
 class Marked(NamedTuple):

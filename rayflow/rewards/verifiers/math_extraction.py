@@ -57,6 +57,9 @@ _BOUND = re.compile(r"\b(?:between|than|at (?:least|most)|except|unless|anything
 _DOUBT = re.compile(
     r"\b(?:perhaps|maybe|possibly|might|could be|may be|either|guess|suppose|assume)\b|\?", re.I
 )
+_SUBJECT = re.compile(r"\bnot (?!be\b)[a-z]+|\bnot be [a-z]+|\b(?!my\b)[a-z]{2,} guess\b", re.I)
+"""A negation or doubt that is only the subject of the sentence if the question has the same words."""
+_ASKED_BOUNDS = {"at least": "minimum", "at most": "maximum"}
 _WORKING_STEP = re.compile(r"\W*(?:first|next|step|let|we need|now,? (?:we|let))\b", re.I)
 _COURTESY = re.compile(r"\b(?:hope|let me know|thanks?|feel free)\b", re.I)
 _CIRCUMSTANCE = re.compile(
@@ -65,7 +68,7 @@ _CIRCUMSTANCE = re.compile(
     re.I,
 )
 _CLOSED_ENDING = re.compile(r"(?:[.!。][\"')*]*|[\d%$)\]}]|\\circ|\\pi)$")
-_TRAILING_WORDS = re.compile(r"[\d%$)}] ?((?:[a-zA-Z']+ ){0,5}[a-zA-Z']+)$")
+_TRAILING_WORDS = re.compile(r"[\d%$)}] ?((?:[a-zA-Z']+[ /]){0,5}[a-zA-Z']+)$")
 _UNFINISHED = re.compile(
     r"\b(?:and|then|so|but|which|because|to|plus|minus)\b"
     r"|\b(?:by|of|the|an?|is|are|from|with|for|in|on|at|per|x|multiplied|divided)$"
@@ -161,9 +164,19 @@ def _conclusion(ending: str, question: str) -> Answer:
         return () if re.search(r"[-+*/=,(]$", last) else (last,)
     if not _is_complete(last) or _WORKING_STEP.match(last):
         return ()
+    last = _without_the_questions_words(last, question)
     if any(pattern.search(last) for pattern in (NEGATION, _DOUBT, ALTERNATIVE)):
         return ()
     return _stated_value(last, question)
+
+
+def _without_the_questions_words(sentence: str, question: str) -> str:
+    """If the question is how many will not be used, "120 will not be used" commits to 120."""
+    asked = " ".join(sentences(question)[-1:]).lower()
+    for bound, word in _ASKED_BOUNDS.items():
+        sentence = sentence.replace(f"{bound} ", "") if word in asked else sentence
+    subjects = set(_SUBJECT.findall(asked))
+    return _SUBJECT.sub(lambda match: "" if match.group().lower() in subjects else match.group(), sentence)
 
 
 def _is_complete(sentence: str) -> bool:

@@ -220,6 +220,26 @@ def test_the_question_decides_what_a_percentage_means(verifier, question, reward
     assert [verifier.score(row(gold, question), [box(r"25\%")])[0] for gold in ("25", "0.25")] == rewards
 
 
+@pytest.mark.parametrize(
+    ("question", "response", "answer"),
+    [
+        ("How many will not be sold?", "So, 12 melons will not be sold.", ("12",)),
+        ("How many will not be sold?", "The number will not be 12.", ()),
+        ("How many will not be sold?", "It is not true that 12 will not be sold.", ()),
+        ("Some will not be sold. How many are left?", "So, 12 melons will not be sold.", ()),
+        ("What is their average guess?", "Their average guess is 12.", ("12",)),
+        ("What is their average guess?", "I guess it is 12.", ()),
+        ("What is the minimum score?", "She must score at least 12 points.", ("12",)),
+        ("What is her score?", "She must score at least 12 points.", ()),
+        ("What is the minimum score?", "She must score at most 12 points.", ()),
+        ("How many?", "That gives 3.\nThere are 12 desks at Mrs. Lee's school.", ("12",)),
+        ("How many?", "3 pens/week * 4 weeks/month = 12 pens/month", ("12",)),
+    ],
+)
+def test_a_conclusion_may_use_the_questions_words(question, response, answer):
+    assert find_answer(response, "conclusion", question) == answer
+
+
 def test_a_number_of_the_question_is_not_the_conclusion(verifier):
     assert verifier.score(row("18", "What do 3 friends pay?"), ["So 3 friends pay $18."]).tolist() == [1]
 
