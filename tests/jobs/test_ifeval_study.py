@@ -70,6 +70,7 @@ def test_the_tables_are_those_of_the_stored_responses():
     ):
         assert table in page
     assert script["drawing"](met) == (STUDY / "kinds.svg").read_text()
+    assert script["bars"](verdicts) == (STUDY / "scores.svg").read_text()
     lines = Path("jobs/prompts/constraints-train.jsonl").read_text().splitlines()
     trained = {name.partition(":")[2] for line in lines for name in json.loads(line)["instruction_id_list"]}
     assert met["before"].keys() - trained == set(script["HELD_OUT"])
@@ -77,6 +78,6 @@ def test_the_tables_are_those_of_the_stored_responses():
 
 def test_the_page_quotes_the_gains_of_the_tables():
     gains = re.findall(
-        r"[+-]\d+\.\d \[.+?\]", (STUDY / "README.md").read_text().partition("## Is it still")[0]
+        r"[+-]\d+\.\d \[.+?\]", (STUDY.parent / "README.md").read_text().partition("## Is it still")[0]
     )
     assert gains and all(gain in (STUDY / "tables.md").read_text() for gain in gains)

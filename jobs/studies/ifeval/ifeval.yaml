@@ -1,4 +1,4 @@
-# Instruction following, measured on IFEval. README.md has the method and the results.
+# Instruction following, measured on IFEval. ../README.md has the method and the results.
 name: ifeval
 seed: 1
 model: HuggingFaceTB/SmolLM2-135M-Instruct

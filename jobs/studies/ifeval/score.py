@@ -1,4 +1,4 @@
-"""Scores the study's stored responses again, and writes tables.md and kinds.svg beside them.
+"""Scores the study's stored responses again, and writes tables.md and two pictures beside them.
 
     python jobs/studies/ifeval/score.py google/IFEval
 
@@ -195,8 +195,30 @@ def drawing(met: Mapping[str, Mapping[str, list[bool]]]) -> str:
             f'<circle cx="{old:.1f}" cy="{y}" r="4" fill="#fff" stroke="{blue}" stroke-width="2"/>'
             f'<circle cx="{new:.1f}" cy="{y}" r="4.5" fill="{orange}"/>'
         )
-    size = f'width="{left + width + 30}" height="{bottom + 22}"'
-    body = "\n".join(parts)
+    return svg(parts, left + width + 30, bottom + 22)
+
+
+def bars(verdicts: Mapping[str, Verdicts]) -> str:
+    """One bar for each model's score."""
+    left, scale, top, step = 120, 9, 34, 18
+    parts = [
+        '<rect width="100%" height="100%" fill="#fff"/>'
+        '<text x="12" y="22" font-size="14">SmolLM2-135M on IFEval: mean strict accuracy in percent</text>'
+    ]
+    for index, (model, own) in enumerate(verdicts.items()):
+        score, y = np.mean(accuracies(own)), top + step * index
+        label = model.replace("-", " ").replace("shuffled", "shuffled rewards")
+        color = "#d9620f" if model.startswith("seed-") else "#999"
+        parts.append(
+            f'<text x="{left - 8}" y="{y + 11}" text-anchor="end">{label}</text>'
+            f'<rect x="{left}" y="{y}" width="{scale * score:.1f}" height="14" fill="{color}"/>'
+            f'<text x="{left + scale * score + 6:.1f}" y="{y + 11}">{score:.1f}</text>'
+        )
+    return svg(parts, 560, top + step * len(verdicts) + 8)
+
+
+def svg(parts: Sequence[str], width: int, height: int) -> str:
+    size, body = f'width="{width}" height="{height}"', "\n".join(parts)
     return f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="12">\n{body}\n</svg>\n'
 
 
@@ -228,6 +250,7 @@ def main() -> None:
     page += "".join(f"\n## {title}\n\n{text}" for title, text in sections.items())
     (HERE / "tables.md").write_text(page, encoding="utf-8")
     (HERE / "kinds.svg").write_text(drawing(met), encoding="utf-8")
+    (HERE / "scores.svg").write_text(bars(own), encoding="utf-8")
     print(page)
 
 
