@@ -96,10 +96,9 @@ class RateMeter:
 
         The rate falls as the batch empties, or fills with another stage's requests. 0 while they are still short.
         """
-        running = total.sequences_started - total.sequences_finished
+        running, so_far = _running(total)
         if not (running and total.sequences_finished and self._max_tokens):
             return 0.0, False
-        so_far = (total.tokens - total.finished_tokens) / running
         old = (each for each in reversed(self._samples) if latest.time - each.time >= _RECENT_S)
         earlier = next((each for each in old if each.tokens < latest.tokens), None)
         are_stragglers = so_far >= _STRAGGLER * total.finished_tokens / total.sequences_finished
@@ -114,11 +113,10 @@ class RateMeter:
         if not (self._sequences and self._max_tokens and total.tokens):
             return 0.0, False
         least = total.tokens / self._max_tokens
-        finished, running = total.sequences_finished, total.sequences_started - total.sequences_finished
+        finished, (running, so_far) = total.sequences_finished, _running(total)
         if not total.finished_tokens or finished < _ENOUGH_FINISHED * running:
             return least / self._sequences, True
         # The sequences that end first are the short ones, so the running ones need a length of their own.
-        so_far = (total.tokens - total.finished_tokens) / max(1, running)
         expected = min(_GROWTH * so_far, (so_far + self._max_tokens) / 2)
         length = max(expected, total.finished_tokens / finished)
         mean = (total.finished_tokens + running * length) / (finished + running)
@@ -139,6 +137,15 @@ class RateMeter:
         return next(
             (each for each in old if each.seconds < latest.seconds and each.rows < latest.rows), origin
         )
+
+
+def _running(total: Activity) -> tuple[int, float]:
+    """The number of running sequences, and their mean length so far.
+
+    A shared engine that does not name the stage may count a sequence's start for one stage and its end for another.
+    """
+    running = max(0, total.sequences_started - total.sequences_finished)
+    return running, max(0, total.tokens - total.finished_tokens) / max(1, running)
 
 
 def _rows_by_time(total: Activity) -> float:

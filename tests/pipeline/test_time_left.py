@@ -149,3 +149,19 @@ def test_the_last_responses_are_timed_at_the_rate_that_a_shared_engine_leaves_th
         )
         said = meter.estimate(PoolActivity().with_worker(done), 1010, 300, now=second)
     assert (said.seconds_left, said.is_upper_bound) == (pytest.approx(10 * 60 / 5), False)
+
+
+@pytest.mark.parametrize("started", [0, 1, 3, 9])
+def test_sequences_that_another_stage_has_started_still_give_a_time(started) -> None:
+    done = Activity(
+        tokens=15,
+        sequences_started=started,
+        sequences_finished=3,
+        finished_tokens=18,
+        rows_started=3,
+        rows_finished=3,
+        seconds=1.0,
+        seconds_at_last_row=1.0,
+    )
+    said = RateMeter(sequences=1, max_tokens=8).estimate(PoolActivity().with_worker(done), 30, 0, now=1)
+    assert said.seconds_left == pytest.approx(9)
