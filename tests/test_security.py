@@ -227,6 +227,7 @@ def test_a_secret_in_the_configuration_is_refused_before_it_is_stored(tmp_path: 
     assert "hunter2" not in str(caught.value)
 
 
+@pytest.mark.long
 def test_no_secret_of_the_environment_is_stored_in_a_run(
     settings: dict,  # noqa: F811
     serve,  # noqa: ANN001, F811

@@ -359,6 +359,7 @@ def test_gpus_keep_vllms_own_choices() -> None:
 
 
 @pytest.mark.engine
+@pytest.mark.long
 def test_the_length_that_fits_into_the_cache_is_read_back(tiny_model: str) -> None:
     pytest.importorskip("vllm")
     options = VllmEngine.Config(dtype="float32", kv_cache_gib=0.0003, extra={"max_model_len": -1})

@@ -69,6 +69,7 @@ def test_a_round_whose_policy_was_trained_anew_draws_from_the_new_one(settings: 
     assert run(faster)[1].count("stored") == len(before) and anew(root, before) == set()
 
 
+@pytest.mark.long
 def test_a_call_that_was_killed_between_two_rounds_is_gone_on_with(
     settings: dict, faster: dict, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -84,6 +85,7 @@ def test_a_call_that_was_killed_between_two_rounds_is_gone_on_with(
         assert anew(root, before) == {"round-1/07-train", *ROUND_2}
 
 
+@pytest.mark.long
 def test_rounds_that_share_samples_share_those_that_were_made_anew(
     settings: dict, monkeypatch: pytest.MonkeyPatch
 ) -> None:

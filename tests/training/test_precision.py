@@ -24,6 +24,7 @@ def _ask(rank: int, has_half: tuple[bool, ...], store: Path, answers) -> None:
 
 
 @pytest.mark.parametrize(("has_half", "agreed"), [((True, True), "bfloat16"), ((True, False), "float32")])
+@pytest.mark.long
 def test_all_workers_take_what_the_weakest_can(tmp_path, monkeypatch, has_half, agreed):
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     context = multiprocessing.get_context("spawn")

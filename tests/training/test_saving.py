@@ -94,6 +94,7 @@ def save(job: TrainJob) -> None:
 
 @pytest.mark.trainer
 @pytest.mark.parametrize("stage", [1, 3])
+@pytest.mark.long
 def test_several_workers_save_a_large_model_in_several_files(
     tiny_model: str, groups: Path, tmp_path: Path, stage: int
 ) -> None:
