@@ -41,12 +41,17 @@ class Notes:
     name: str = "notes"
     actor: bool = True
     only_waits: bool = False
+    bundle_rows: int = 1
     stage: Notes = field(init=False)
     target: Written = field(init=False)
 
     def __post_init__(self) -> None:
         self.stage = self
         self.target = Written(Path(self.folder))
+
+    @property
+    def all(self) -> tuple[Notes]:
+        return (self,)
 
     def setup(self) -> None:
         """Nothing to load."""
