@@ -9,6 +9,8 @@ import json
 import os
 import sys
 
+from rayflow.errors import RayflowError
+
 NAMES = (
     "job",
     "rounds",
@@ -44,7 +46,10 @@ def main() -> None:
     if getattr(arguments, "device", "cuda") == "cpu":
         os.environ["CUDA_VISIBLE_DEVICES"] = ""  # for both sides; read when torch first looks for GPUs
     with contextlib.redirect_stdout(sys.stderr):  # where a library reports on itself
-        found = modules[arguments.name].run(arguments)
+        try:
+            found = modules[arguments.name].run(arguments)
+        except RayflowError as error:
+            raise SystemExit(str(error)) from error
     print(json.dumps({"benchmark": arguments.name, **found}))
 
 

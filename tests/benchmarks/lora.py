@@ -26,6 +26,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> dict[str, Any]:
     """Generated tokens per second of each side."""
+    if min(arguments.rank, arguments.num_prompts, arguments.prompt_tokens, arguments.max_tokens) < 1:
+        raise SystemExit("--rank, --num-prompts, --prompt-tokens and --max-tokens must be at least 1.")
     from tests.training.helpers import write_adapter
 
     with tempfile.TemporaryDirectory() as scratch:
