@@ -20,11 +20,14 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn
 
 from rayflow.errors import STORAGE_ERRORS, ArtifactError, RayflowError, StageError
+from rayflow.pipeline.forecast.pool import Backlog, Forecast, forecast
+from rayflow.pipeline.runners.bundles import bundle_size
 from rayflow.pipeline.stages.base import ShardStage
 from rayflow.pipeline.status_file import StageStatus, published
 from rayflow.pipeline.time_left import CommitClock, Estimate, RateMeter
 from rayflow.pipeline.worker_activity import HEARTBEATS, PoolActivity
 from rayflow.runtime.activity import COUNTERS, Activity
+from rayflow.runtime.batch_log import batch_states
 from rayflow.runtime.threads import every
 from rayflow.sources.read import DROPPED
 from rayflow.storage.artifact import PATCH_PREFIX, Artifact, Tally
@@ -35,6 +38,12 @@ POLL_SECONDS = 0.5
 LINE_SECONDS = 30.0
 FIRST_LINE_SECONDS = 15.0
 """After the start of a step, and again after a stage has begun to work."""
+
+FORECAST_SECONDS = 3.0
+_FORECAST_REST = 200
+"""The pause after a forecast is at least this multiple of its CPU time."""
+_WIDE_RANGE = 1.5
+"""From this multiple of the time left on, its upper bound is shown too: the error may exceed a third."""
 
 BEAT_S = 5.0
 """How much of a killed call may be missing."""
@@ -53,6 +62,7 @@ class StageCount:
         num_shards: 0 where nobody knows.
         sequences, max_tokens: that an engine generates for each row, and the limit of each; 0 without an engine.
         after: the stage before it in its stream.
+        shards_in_flight: that one worker holds at once.
     """
 
     artifact: Artifact
@@ -67,6 +77,7 @@ class StageCount:
     sequences: int = 0
     max_tokens: int = 0
     after: StageCount | None = None
+    shards_in_flight: int = 1
 
     @classmethod
     def of_all(cls, artifact: Artifact) -> StageCount:
@@ -154,6 +165,9 @@ def stream_counts(
         )
         if (used := stage.resources()) is not None:
             count.sequences, count.max_tokens = used.num_generated, used.max_tokens
+        count.shards_in_flight = stage.pool.in_flight * bundle_size(
+            stage, rows / max(1, num_shards), num_shards
+        )
         counts.append(count)
     return counts
 
@@ -171,8 +185,26 @@ class _StageProgress:
         self._meter, self._commits = RateMeter(count.sequences, count.max_tokens), CommitClock(count.abreast)
         self._is_counted = False
 
+    def backlog(self, pool: PoolActivity) -> Backlog:
+        """What its engines have not been given yet."""
+        count, total = self.count, pool.total
+        # Greedy decoding and further draws request fewer sequences than the settings say.
+        per_row = (
+            total.sequences_requested / total.rows_started if total.sequences_requested else count.sequences
+        )
+        rows = max(0.0, count.expected - self._before - total.rows_started + pool.rows_lost)
+        shard_rows = count.expected / max(1, count.num_shards)
+        return Backlog(
+            self.status.name, rows * per_row, shard_rows * per_row, count.shards_in_flight, count.max_tokens
+        )
+
     def update(
-        self, pool: PoolActivity | None, before: StageStatus | None, is_next: bool, now: float
+        self,
+        pool: PoolActivity | None,
+        before: StageStatus | None,
+        is_next: bool,
+        now: float,
+        ahead: Forecast | None,
     ) -> None:
         """Measure again.
 
@@ -181,6 +213,7 @@ class _StageProgress:
             before: the stage before it in its stream.
             is_next: whether all stages of the step before it are complete.
             now: by a monotonic clock.
+            ahead: the forecast of its engines, if there is one.
         """
         count = self.count
         if pool is not None and not self._is_counted:  # a commit may be seen before the first heartbeat
@@ -189,6 +222,14 @@ class _StageProgress:
         finished = pool.total.rows_finished - pool.rows_redone
         done = max(count.done, min(count.total, self._before + finished))
         found = self._meter.estimate(pool, count.expected - self._before, count.shard_seconds, now)
+        if ahead is not None:
+            is_wide = ahead.max_seconds > _WIDE_RANGE * ahead.seconds
+            found = replace(
+                found,
+                seconds_left=ahead.seconds,
+                is_upper_bound=ahead.is_upper_bound,
+                max_seconds_left=ahead.max_seconds if is_wide else None,
+            )
         state = "running" if pool.total.rows_started else "starting" if is_next else "pending"
         if count.is_complete:
             state, found = "finished", Estimate()
@@ -206,6 +247,7 @@ class _StageProgress:
             tokens_per_second=tokens or None,
             seconds_left=found.seconds_left,
             is_upper_bound=found.is_upper_bound,
+            max_seconds_left=found.max_seconds_left,
         )
 
     def _behind(self, own: Estimate, before: StageStatus) -> Estimate:
@@ -223,7 +265,8 @@ class _StageProgress:
             return own
         rate = before.rate
         tokens = own.tokens_per_second * rate / own.rate if own.rate else 0.0
-        return Estimate(rate, tokens, fed, before.is_upper_bound)
+        bound = before.max_seconds_left and before.max_seconds_left + count.shard_seconds
+        return Estimate(rate, tokens, fed, before.is_upper_bound, bound)
 
 
 class ProgressMonitor:
@@ -241,6 +284,8 @@ class ProgressMonitor:
         self._stages = [_StageProgress(count, unit) for count in counts]
         self._earlier = COUNTERS.snapshot()
         HEARTBEATS.clear()
+        self._forecasts: dict[str, Forecast] = {}
+        self._next_forecast = clock()
         self._bars = _bars(console)
         self._tasks: list[TaskID] = [
             self._bars.add_task(each.status.name, total=each.count.total, told="") for each in self._stages
@@ -280,10 +325,13 @@ class ProgressMonitor:
                 if not each.count.is_complete:
                     each.count.refresh()
         pools, now = self._pools(), self._clock()
+        if now >= self._next_forecast:
+            self._forecast(pools, now)
         before, is_next = None, True
         for each, task in zip(self._stages, self._tasks, strict=True):
             was_starting = each.status.state == "starting"
-            each.update(pools.get(each.status.name), before if each.count.after else None, is_next, now)
+            pool, ahead = pools.get(each.status.name), self._forecasts.get(each.status.name)
+            each.update(pool, before if each.count.after else None, is_next, now, ahead)
             before, is_next = each.status, is_next and each.count.is_complete
             self._bars.update(task, completed=each.status.done, told=each.status.pace())
             if was_starting and each.status.state == "running":
@@ -291,6 +339,17 @@ class ProgressMonitor:
         if not self._console.is_terminal and now >= self._next_line:
             self._next_line = now + LINE_SECONDS
             self._print_line()
+
+    def _forecast(self, pools: dict[str, PoolActivity], now: float) -> None:
+        begin = time.thread_time()
+        # The first stages of a stream and of its guests share their engines.
+        backlogs = [
+            each.backlog(pools.get(each.status.name) or PoolActivity())
+            for each in self._stages
+            if each.count.sequences and each.count.max_tokens and each.count.after is None
+        ]
+        self._forecasts = forecast(backlogs, [*batch_states(), *HEARTBEATS.batch_states()])
+        self._next_forecast = now + max(FORECAST_SECONDS, _FORECAST_REST * (time.thread_time() - begin))
 
     def _pools(self) -> dict[str, PoolActivity]:
         """The activity since this monitor was made, of remote workers or else of this process."""

@@ -38,6 +38,7 @@ class StageStatus:
         seconds_left: until the stage is finished; it includes the wait for the stages before it in its stream.
         is_upper_bound: too few responses have ended to know their length, so the time is that for `max_tokens`.
         seconds: that a finished stage took.
+        max_seconds_left: if the responses that outlast all others reach `max_tokens`; None if that changes little.
     """
 
     name: str
@@ -53,6 +54,7 @@ class StageStatus:
     seconds_left: float | None = None
     is_upper_bound: bool = False
     seconds: float | None = None
+    max_seconds_left: float | None = None
 
     def pace(self) -> str:
         """The rates and the time left, as far as they are known."""
@@ -65,6 +67,8 @@ class StageStatus:
             parts.append(f"{self.tokens_per_second:,.0f} tokens/s")
         if self.seconds_left:  # 0: the estimate has run out before the longest responses
             parts.append(f"{'at most ' if self.is_upper_bound else ''}{duration(self.seconds_left)} left")
+        if self.seconds_left and self.max_seconds_left:
+            parts.append(f"up to {duration(self.max_seconds_left)}")
         return ", ".join(parts)
 
     def describe(self) -> str:

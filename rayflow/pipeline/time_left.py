@@ -3,7 +3,7 @@
 Shards are committed in waves, minutes apart, so they say little about the rate. The estimate therefore counts the
 part of the rows in progress that is done, by their tokens where an engine counts these. It divides by the seconds in
 which workers were busy, which leaves out an engine's start and a wait for the stage before, and multiplies by the
-workers that are alive now.
+workers that are alive now. For vLLM, whose rate changes with its batch, the time comes from `forecast`.
 """
 
 from __future__ import annotations
@@ -18,10 +18,6 @@ _ENOUGH_FINISHED = 0.1
 """Finished sequences for each running one, from which on their lengths say something about the others."""
 _GROWTH = 4
 """A running sequence is expected to reach this multiple of its length; fitted to lognormal lengths."""
-_STRAGGLER = 2
-"""Running sequences that have this multiple of the finished ones' mean length may loop until `max_tokens`."""
-_RECENT_S = 20.0
-"""The stragglers' token rate is that of so many seconds: it falls as the batch empties."""
 _WINDOW_S = 120.0
 _WINDOW_SHARDS = 6
 """The rate is that of the recent past, but of at least so many times a shard's duration."""
@@ -32,14 +28,15 @@ class Estimate:
     """How fast a stage goes; rates are 0 and the time is None as long as nothing is known.
 
     Attributes:
-        is_upper_bound: the running responses count as `max_tokens` long. Too few have ended to know their length, or
-            only stragglers are left.
+        is_upper_bound: the running responses count as `max_tokens` long. Too few have ended to know their length.
+        max_seconds_left: see `StageStatus`.
     """
 
     rate: float = 0.0
     tokens_per_second: float = 0.0
     seconds_left: float | None = None
     is_upper_bound: bool = False
+    max_seconds_left: float | None = None
 
 
 class _Sample(NamedTuple):
@@ -86,27 +83,7 @@ class RateMeter:
         if not rate:
             return Estimate(tokens_per_second=tokens)
         left = max(max(0.0, rows + pool.rows_redone - done) / rate, 0.0 if is_all_started else shard_seconds)
-        tail, is_bound = self._tail_seconds(total, latest, workers)
-        if is_all_started and tail > left:
-            return Estimate(rate, tokens, tail, is_bound)
         return Estimate(rate, tokens, left, is_upper_bound and by_tokens >= by_rows)
-
-    def _tail_seconds(self, total: Activity, latest: _Sample, workers: int) -> tuple[float, bool]:
-        """For the running sequences at their recent token rate, and whether that is an upper bound.
-
-        The rate falls as the batch empties, or fills with another stage's requests. 0 while they are still short.
-        """
-        running, so_far = _running(total)
-        if not (running and total.sequences_finished and self._max_tokens):
-            return 0.0, False
-        old = (each for each in reversed(self._samples) if latest.time - each.time >= _RECENT_S)
-        earlier = next((each for each in old if each.tokens < latest.tokens), None)
-        are_stragglers = so_far >= _STRAGGLER * total.finished_tokens / total.sequences_finished
-        if earlier is None or not (are_stragglers or so_far >= self._max_tokens / 2):
-            return 0.0, False
-        seconds_per_token = (latest.seconds - earlier.seconds) / (latest.tokens - earlier.tokens) / workers
-        to_the_limit = running * max(0.0, self._max_tokens - so_far) * seconds_per_token
-        return (to_the_limit, True) if are_stragglers else (to_the_limit / 2, False)
 
     def _rows_by_tokens(self, total: Activity) -> tuple[float, bool]:
         """The rows that the tokens amount to, and whether that is only their least number."""

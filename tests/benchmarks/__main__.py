@@ -14,6 +14,7 @@ from rayflow.errors import RayflowError
 NAMES = (
     "job",
     "rounds",
+    "time-left",
     "online",
     "methods",
     "sample",

@@ -31,7 +31,6 @@ class Pool:
         speed: of a worker, in tokens per second, shared by the sequences that it decodes.
         lengths: draws those of a row's sequences.
         batch: sequences that a worker decodes at once.
-        latency: seconds that a decoding step takes besides its tokens, so that a small batch is slow.
         reports: "tokens", "rows", only "shards", or "nothing", as Ray tasks do.
         starts: seconds after which each worker is ready.
         lost_at: when the first worker is lost.
@@ -43,7 +42,6 @@ class Pool:
     max_tokens: int = 0
     batch: int = 1
     in_flight: int = 1
-    latency: float = 0.0
     reports: str = "tokens"
     starts: tuple[float, ...] = (0.0,)
     lost_at: float = np.inf
@@ -72,7 +70,7 @@ class _Worker:
         if not running:
             return []
         before = self.made[:running].copy()
-        steps = 1 / (self.pool.latency + running / self.pool.speed)
+        steps = self.pool.speed / running
         self.made[:running] = np.minimum(before + steps, self.lengths[:running])
         ended = self.made >= self.lengths
         if self.pool.reports == "tokens":
@@ -95,6 +93,14 @@ class _Worker:
         return done
 
 
+def committed_shards(markers: dict[int, Marker]) -> SimpleNamespace:
+    return SimpleNamespace(
+        committed=lambda: set(markers),
+        markers=lambda indices: [(index, markers[index]) for index in indices],
+        remember=lambda *_: None,
+    )
+
+
 def simulate(
     pools: list[Pool], num_shards: int, patch: pytest.MonkeyPatch
 ) -> tuple[list[list[StageStatus]], list[tuple[int, str]]]:
@@ -104,13 +110,8 @@ def simulate(
     patch.setattr(progress, "HEARTBEATS", beats)
     counts: list[progress.StageCount] = []
     for pool in pools:
-        shards = SimpleNamespace(
-            committed=lambda pool=pool: set(pool.committed),
-            markers=lambda indices, pool=pool: [(index, pool.committed[index]) for index in indices],
-            remember=lambda *_: None,
-        )
         count = progress.StageCount(
-            SimpleNamespace(folder=Path(f"run/02-{pool.name}"), shards=shards),
+            SimpleNamespace(folder=Path(f"run/02-{pool.name}"), shards=committed_shards(pool.committed)),
             num_shards * SHARD,
             SHARD * pool.in_flight * len(pool.starts),
             num_shards=num_shards,

@@ -120,37 +120,6 @@ def test_a_stall_makes_the_time_longer() -> None:
     assert left(10) == 90 and left(15) == 85 and left(100) == 400
 
 
-def test_responses_that_loop_get_an_upper_bound(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As on IFEval: 7% reach the limit, long after the others have ended."""
-
-    def lengths(rng):
-        return np.array([1280]) if rng.random() < 0.07 else spread(90, 1280, number=1)(rng)
-
-    pool = Pool("sample", 400, lengths, max_tokens=1280, batch=256, in_flight=68, latency=0.1)
-    history, _ = simulate([pool], 68, monkeypatch)
-    for second in range(len(history) // 2, len(history) - 30):
-        said = history[second][0]
-        assert said.is_upper_bound and said.seconds_left == pytest.approx(len(history) - second, rel=1 / 3)
-
-
-def test_the_last_responses_are_timed_at_the_rate_that_a_shared_engine_leaves_them() -> None:
-    """Ten responses have 200 of their 320 tokens, and get 5 tokens/s where the stage had 150."""
-    meter = RateMeter(sequences=1, max_tokens=320)
-    for second in range(1000, 1101, 10):
-        done = Activity(
-            rows_started=1010,
-            rows_finished=1000,
-            seconds=second,
-            seconds_at_last_row=1000,
-            sequences_started=1010,
-            sequences_finished=1000,
-            finished_tokens=150_000,
-            tokens=151_500 + 5 * (second - 1000),
-        )
-        said = meter.estimate(PoolActivity().with_worker(done), 1010, 300, now=second)
-    assert (said.seconds_left, said.is_upper_bound) == (pytest.approx(10 * 60 / 5), False)
-
-
 @pytest.mark.parametrize("started", [0, 1, 3, 9])
 def test_sequences_that_another_stage_has_started_still_give_a_time(started) -> None:
     done = Activity(
