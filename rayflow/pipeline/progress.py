@@ -40,7 +40,7 @@ FIRST_LINE_SECONDS = 15.0
 """After the start of a step, and again after a stage has begun to work."""
 
 FORECAST_SECONDS = 3.0
-_FORECAST_REST = 200
+_FORECAST_REST = 100
 """The pause after a forecast is at least this multiple of its CPU time."""
 _WIDE_RANGE = 1.5
 """From this multiple of the time left on, its upper bound is shown too: the error may exceed a third."""
@@ -230,6 +230,8 @@ class _StageProgress:
                 is_upper_bound=ahead.is_upper_bound,
                 max_seconds_left=ahead.max_seconds if is_wide else None,
             )
+        elif pool.total.sequences_requested and not pool.total.sequences_finished:
+            found = Estimate()  # the first steps compute prompts, and their token rate says nothing
         state = "running" if pool.total.rows_started else "starting" if is_next else "pending"
         if count.is_complete:
             state, found = "finished", Estimate()
@@ -285,7 +287,7 @@ class ProgressMonitor:
         self._earlier = COUNTERS.snapshot()
         HEARTBEATS.clear()
         self._forecasts: dict[str, Forecast] = {}
-        self._next_forecast = clock()
+        self._last_forecast = self._next_forecast = clock()
         self._bars = _bars(console)
         self._tasks: list[TaskID] = [
             self._bars.add_task(each.status.name, total=each.count.total, told="") for each in self._stages
@@ -331,6 +333,7 @@ class ProgressMonitor:
         for each, task in zip(self._stages, self._tasks, strict=True):
             was_starting = each.status.state == "starting"
             pool, ahead = pools.get(each.status.name), self._forecasts.get(each.status.name)
+            ahead = ahead and ahead.after(now - self._last_forecast)
             each.update(pool, before if each.count.after else None, is_next, now, ahead)
             before, is_next = each.status, is_next and each.count.is_complete
             self._bars.update(task, completed=each.status.done, told=each.status.pace())
@@ -349,6 +352,7 @@ class ProgressMonitor:
             if each.count.sequences and each.count.max_tokens and each.count.after is None
         ]
         self._forecasts = forecast(backlogs, [*batch_states(), *HEARTBEATS.batch_states()])
+        self._last_forecast = now
         self._next_forecast = now + max(FORECAST_SECONDS, _FORECAST_REST * (time.thread_time() - begin))
 
     def _pools(self) -> dict[str, PoolActivity]:

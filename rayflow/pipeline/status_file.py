@@ -63,7 +63,7 @@ class StageStatus:
         parts = []
         if self.rate and not self.is_upper_bound and self.unit != "steps":
             parts.append(f"{number(self.rate)} {self.unit}/s")
-        if self.tokens_per_second:
+        if self.tokens_per_second and round(self.tokens_per_second):
             parts.append(f"{self.tokens_per_second:,.0f} tokens/s")
         if self.seconds_left:  # 0: the estimate has run out before the longest responses
             parts.append(f"{'at most ' if self.is_upper_bound else ''}{duration(self.seconds_left)} left")

@@ -16,7 +16,7 @@ from typing import Any
 
 import numpy as np
 
-from rayflow.pipeline.status_file import PROGRESS, StageStatus, read_progress
+from rayflow.pipeline.status_file import PROGRESS, WRITE_S, StageStatus, read_progress
 
 _LAST_S = 15.0
 """These last seconds of a stage are not judged: a reading is some seconds old."""
@@ -48,7 +48,7 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
 
 def _accuracy(readings: dict[float, StageStatus]) -> dict[str, Any]:
     """From a tenth of the stage's time on. A reading without a time counts as a miss."""
-    begin, end = min(readings), max(readings)
+    begin, end = min(readings) - WRITE_S / 2, max(readings) + WRITE_S / 2
     judged = {at: each for at, each in readings.items() if begin + (end - begin) / 10 <= at <= end - _LAST_S}
     truth = end - np.array(list(judged))
     ratios = np.array([each.seconds_left or 0 for each in judged.values()]) / truth

@@ -22,6 +22,8 @@ _RECENT = 0.6
 _SLOPES = (1.0, 4.0)
 """The range of the tail's shape parameter, which a few responses determine poorly."""
 _TAIL_POINTS = 48
+_GOLDEN_RATIO = (5**0.5 - 1) / 2
+"""Its multiples modulo 1 cover the quantiles evenly, so a forecast has no sampling noise."""
 
 
 @dataclass(frozen=True)
@@ -38,8 +40,9 @@ class Lengths:
     survival: np.ndarray
     is_upper_bound: bool
 
-    def draw(self, so_far: np.ndarray, quantiles: np.ndarray) -> np.ndarray:
-        """[n] final lengths of responses that have `so_far` [n] tokens, at `quantiles` [n] in (0, 1)."""
+    def draw(self, so_far: np.ndarray) -> np.ndarray:
+        """[n] final lengths of responses that have `so_far` [n] tokens."""
+        quantiles = (0.5 + _GOLDEN_RATIO * np.arange(len(so_far))) % 1
         reached = _survival_at(self.values, self.survival, so_far)
         found = self.values[np.searchsorted(-self.survival, -reached * (1 - quantiles))]
         return np.maximum(found, so_far + 1)

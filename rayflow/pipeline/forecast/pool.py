@@ -16,17 +16,17 @@ import numpy as np
 from rayflow.pipeline.forecast.lengths import Histogram, Lengths, fit_lengths
 from rayflow.pipeline.forecast.simulation import Sequences, simulate
 from rayflow.pipeline.forecast.step_cost import StepCost, fit_step_cost
-from rayflow.runtime.batch_log import BatchState, StageLengths
+from rayflow.runtime.batch_log import BatchState, EngineLimits, StageLengths
 
 _SIMULATED_FLIGHTS = 3
 """A stage's waiting shards are simulated up to so many times `in_flight`. The others are extrapolated."""
+_SIMULATED_BATCHES = 6
+"""If the shards in flight fill the batch more often than this, only a part of each is simulated."""
 _SIMULATED_SEQUENCES = 64
 """At least, so that a rare long response is among them."""
 _FITTED_ENGINES = 32
 _BORROWED = 16
 """A stage with fewer finished responses is also given the lengths of the first stage, with the weight of so many."""
-_GOLDEN_RATIO = (5**0.5 - 1) / 2
-"""Its multiples modulo 1 cover the quantiles evenly, so a forecast has no sampling noise."""
 
 
 @dataclass(frozen=True)
@@ -53,6 +53,12 @@ class Forecast(NamedTuple):
     max_seconds: float
     is_upper_bound: bool
 
+    def after(self, seconds: float) -> Forecast:
+        """The same, so much later."""
+        return Forecast(
+            max(0.0, self.seconds - seconds), max(0.0, self.max_seconds - seconds), self.is_upper_bound
+        )
+
 
 def forecast(backlogs: Sequence[Backlog], engines: Sequence[BatchState]) -> dict[str, Forecast]:
     """For each stage that an engine works on; `backlogs` are in the order in which their shards are handed out."""
@@ -65,6 +71,8 @@ def forecast(backlogs: Sequence[Backlog], engines: Sequence[BatchState]) -> dict
         return {}
     held = np.array([[_number(_running(engine, each.stage)) for each in backlogs] for engine in engines])
     active = np.flatnonzero(held.sum(axis=0))
+    # A stage that has not begun matters only as load on the one before it.
+    backlogs, held = backlogs[: active[-1] + 2], held[:, : active[-1] + 2]
     likely, longest = (_stages(backlogs, engines, upper_bound) for upper_bound in (False, True))
     found, busiest = {}, held.argmax(axis=0)
     for index in set(busiest[active]):
@@ -129,32 +137,22 @@ def _borrowed(engines: Sequence[BatchState], source: Backlog, max_tokens: int) -
 def _seconds(stages: Sequence[_Stage], shares: np.ndarray, engine: BatchState, cost: StepCost) -> list[float]:
     """Until each stage's last sequence ends in this engine, which gets `shares` further sequences of them."""
     places = {each.backlog.stage: place for place, each in enumerate(stages)}
-    shards = [(places[name], np.repeat(*np.array(own).T)) for name, own in engine["shards"] if name in places]
+    shards = [(places[name], own) for name, own in engine["shards"] if name in places]
     num_begun = len(shards)
     for place, (each, share) in enumerate(zip(stages, shares, strict=True)):
-        shards += [(place, np.zeros(size)) for size in _shard_sizes(each.backlog, share)]
-    shard = np.repeat(np.arange(len(shards)), [len(lengths) for _, lengths in shards])
-    so_far = np.concatenate([lengths for _, lengths in shards])
-    oldest_first = np.argsort(-so_far, kind="stable")
-    shard, so_far = shard[oldest_first], so_far[oldest_first]
-    stage, length = np.array([place for place, _ in shards])[shard], np.zeros(len(shard))
-    for place, each in enumerate(stages):
-        own = stage == place
-        length[own] = each.lengths.draw(so_far[own], (0.5 + _GOLDEN_RATIO * np.arange(own.sum())) % 1)
-    prompt, prefill = np.array([(each.prompts["prompt"], each.prompts["prefill"]) for each in stages])[
-        stage
-    ].T
+        shards += [(place, [(0, size)]) for size in _shard_sizes(each.backlog, share)]
+    sequences, stage = _sequences(stages, shards, engine["limits"])
     slots = np.array([1 / stages[place].backlog.shards_in_flight for place, _ in shards])
-    sequences = Sequences(shard, so_far, length, prompt, prefill)
     ends, spent = simulate(sequences, slots, num_begun, engine["limits"], cost)
     found, skipped = [], 0.0
-    for place, share in enumerate(shares):
-        if len(new := spent[(stage == place) & (shard >= num_begun)]):
-            steady = new[
-                : math.ceil(len(new) * (1 - 1 / _SIMULATED_FLIGHTS))
-            ]  # the last run in an emptying batch
-            skipped += max(0.0, share - len(new)) * steady.mean()
-        found.append(float(ends[stage == place].max(initial=0) + skipped))
+    for place, (each, share) in enumerate(zip(stages, shares, strict=True)):
+        own = stage == place
+        if len(new := spent[own & (sequences.so_far == 0)]):
+            # The last ones run in an emptying batch, which the skipped ones will not.
+            steady = new[: math.ceil(len(new) * (1 - 1 / _SIMULATED_FLIGHTS))]
+            num_left = share + _number(_running(engine, each.backlog.stage))
+            skipped += max(0.0, num_left - own.sum()) * steady.mean()
+        found.append(float(ends[own].max(initial=0) + skipped))
     return found
 
 
@@ -164,3 +162,33 @@ def _shard_sizes(backlog: Backlog, sequences: float) -> list[int]:
     limit = _SIMULATED_FLIGHTS * max(size * backlog.shards_in_flight, _SIMULATED_SEQUENCES)
     number = min(round(sequences), limit)
     return [min(size, number - start) for start in range(0, number, size)]
+
+
+def _sequences(
+    stages: Sequence[_Stage], shards: Sequence[tuple[int, Histogram]], limits: EngineLimits
+) -> tuple[Sequences, np.ndarray]:
+    """The simulated sequences of (stage, lengths so far) shards, oldest first, and the stage of each."""
+    kept = [_simulated_fraction(each, limits) for each in stages]
+    runs = np.array(
+        [
+            (index, place, length, math.ceil(number * (1 if length else kept[place])))
+            for index, (place, lengths) in enumerate(shards)
+            for length, number in lengths
+        ]
+    )
+    runs = runs[np.argsort(-runs[:, 2], kind="stable")]
+    shard, stage, so_far = np.repeat(runs[:, :3], runs[:, 3], axis=0).T
+    length, prompt, prefill = np.zeros((3, len(shard)))
+    for place, each in enumerate(stages):
+        own = stage == place
+        length[own] = each.lengths.draw(so_far[own])
+        prompt[own], prefill[own] = each.prompts["prompt"], each.prompts["prefill"]
+    return Sequences(shard, so_far, length, prompt, prefill), stage
+
+
+def _simulated_fraction(stage: _Stage, limits: EngineLimits) -> float:
+    """Of the waiting sequences in each shard."""
+    held = stage.prompts["prefill"] + stage.lengths.draw(np.zeros(_SIMULATED_SEQUENCES)).mean() / 2
+    batch = min(limits["max_num_seqs"], limits["cache_tokens"] / held)
+    in_flight = max(1.0, stage.backlog.shard_sequences) * stage.backlog.shards_in_flight
+    return min(1.0, max(_SIMULATED_BATCHES * batch, _SIMULATED_SEQUENCES) / in_flight)

@@ -30,6 +30,7 @@ JOBS = {
         [Engine()],
     ),
     "more shards than are simulated": lambda: ([stage(200, 16, 40, 1000)], [Engine()]),
+    "shards far larger than the batch": lambda: ([stage(48, 128, 20, 100)], [Engine()]),
     "one small shard in flight": lambda: ([stage(240, 1, 60, 200, in_flight=1)], [Engine()]),
     "preemption": lambda: ([stage(8, 32, 9999, 512)], [Engine(cache_tokens=40_000)]),
     "long prompts": lambda: ([stage(320, 2, 30, 128, prompt=2000)], [Engine()]),
