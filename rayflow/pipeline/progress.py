@@ -1,7 +1,7 @@
 """What a person sees while a stage runs: rows done, rate, time left; and the brake for failing rows.
 
 Failures are read from the committed markers, and the progress within shards from the workers' counters (see
-`time_left`). The time of work that several calls did is added up in a file, so that what a killed call took is known
+`stage_progress`). The time of work that several calls did is added up in a file, so that what a killed call took is known
 too.
 """
 
@@ -9,28 +9,25 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 
 from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn
 
-from rayflow.errors import STORAGE_ERRORS, ArtifactError, RayflowError, StageError
-from rayflow.pipeline.forecast.pool import Backlog, Forecast, forecast
-from rayflow.pipeline.runners.bundles import bundle_size
-from rayflow.pipeline.stages.base import ShardStage
+from rayflow.errors import STORAGE_ERRORS, ArtifactError, RayflowError
+from rayflow.pipeline.forecast.pool import Forecast, forecast
+from rayflow.pipeline.stage_progress import StageCount, StageProgress
 from rayflow.pipeline.status_file import StageStatus, published
-from rayflow.pipeline.time_left import CommitClock, Estimate, RateMeter
 from rayflow.pipeline.worker_activity import HEARTBEATS, PoolActivity
 from rayflow.runtime.activity import COUNTERS, Activity
-from rayflow.runtime.batch_log import batch_states
+from rayflow.runtime.batch_log import BatchState, batch_states
 from rayflow.runtime.threads import every
-from rayflow.sources.read import DROPPED
-from rayflow.storage.artifact import PATCH_PREFIX, Artifact, Tally
+from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json, replacing
 from rayflow.storage.paths import Place, poll_seconds
 
@@ -42,233 +39,9 @@ FIRST_LINE_SECONDS = 15.0
 FORECAST_SECONDS = 3.0
 _FORECAST_REST = 100
 """The pause after a forecast is at least this multiple of its CPU time."""
-_WIDE_RANGE = 1.5
-"""From this multiple of the time left on, its upper bound is shown too: the error may exceed a third."""
 
 BEAT_S = 5.0
 """How much of a killed call may be missing."""
-
-
-@dataclass
-class StageCount:
-    """Running totals of one stage, from the markers seen so far.
-
-    Attributes:
-        artifact: of the stage.
-        total: rows that it will have.
-        abreast: rows that its workers have in work at once; 0 where nobody knows.
-        shard_seconds: of a shard, as a moving average over those of this call.
-        is_retried: whether the next command tries the failed rows again; not so for those of a data file.
-        num_shards: 0 where nobody knows.
-        sequences, max_tokens: that an engine generates for each row, and the limit of each; 0 without an engine.
-        after: the stage before it in its stream.
-        shards_in_flight: that one worker holds at once.
-    """
-
-    artifact: Artifact
-    total: int
-    abreast: float = 0.0
-    tally: Tally = field(default_factory=Tally)
-    shard_seconds: float = 0.0
-    reasons: Counter[str] = field(default_factory=Counter)
-    example: str = ""
-    is_retried: bool = True
-    num_shards: int = 0
-    sequences: int = 0
-    max_tokens: int = 0
-    after: StageCount | None = None
-    shards_in_flight: int = 1
-
-    @classmethod
-    def of_all(cls, artifact: Artifact) -> StageCount:
-        """Of a stage that is one piece of work, when its every shard is written."""
-        count = cls(artifact, 0, is_retried=False)
-        count.refresh()
-        count.total = count.tally.rows + sum(count.reasons.values())
-        return count
-
-    def refresh(self) -> None:
-        """Count the shards that were committed since the last call."""
-        shards = self.artifact.shards
-        for index, marker in shards.markers(sorted(shards.committed() - self.tally.files.keys())):
-            self.tally.add(index, marker)
-            shards.remember(index, marker)
-            self.shard_seconds = 0.75 * (self.shard_seconds or marker.seconds) + 0.25 * marker.seconds
-            for failure in marker.failures:
-                self.reasons[failure.reason] += 1
-                if failure.reason not in DROPPED:
-                    self.example = self.example or f"{failure.prompt_id}: {failure.detail}"
-
-    @property
-    def done(self) -> int:
-        """Rows that the stage has finished with, one way or the other."""
-        return self.tally.rows + self.failed
-
-    @property
-    def is_complete(self) -> bool:
-        """Whether every shard is committed."""
-        return len(self.tally.files) >= self.num_shards if self.num_shards else self.done >= self.total
-
-    @property
-    def expected(self) -> float:
-        """Rows that it will have worked on: fewer than `total` where its shards lack some, as in a further draw."""
-        if not self.num_shards or not self.total:
-            return self.total
-        size = self.total / self.num_shards
-        committed = len(self.tally.files) * size
-        return self.total if self.done + size >= committed else self.total * max(1, self.done) / committed
-
-    @property
-    def failed(self) -> int:
-        """Rows that failed; a duplicate, or a row of another split, is dropped, not failed."""
-        return sum(self._failures.values())
-
-    @property
-    def _failures(self) -> Counter[str]:
-        return Counter({reason: count for reason, count in self.reasons.items() if reason not in DROPPED})
-
-    def exceeds(self, max_failed_fraction: float) -> bool:
-        """Whether the failures can no longer stay within the allowed share."""
-        return self.failed > max_failed_fraction * max(1, self.total)
-
-    def check(self, max_failed_fraction: float) -> None:
-        """Stop a stage with too many failures.
-
-        Raises:
-            StageError: with the most frequent reasons and an example.
-        """
-        if self.exceeds(max_failed_fraction):
-            advice = f"Fix the cause and run again with --force-stage {self.artifact.name}"
-            if self.is_retried:
-                advice = (
-                    "Fix the cause and run the same command, which retries only the failed rows "
-                    "(as --retry-failed does)"
-                )
-            reasons = "; ".join(f"{reason} ({count})" for reason, count in self._failures.most_common(3))
-            raise StageError(
-                f"Stage {self.artifact.name}: {self.failed} of {self.total} rows failed, more than "
-                f"max_failed_fraction={max_failed_fraction:g} allows. Reasons: {reasons}. First: "
-                f"{self.example}. Finished rows are kept. {advice}, or raise max_failed_fraction."
-            )
-
-
-def stream_counts(
-    stages: Sequence[ShardStage], artifacts: Sequence[Artifact], rows: int, num_shards: int
-) -> list[StageCount]:
-    """The counts of the stages of one stream, which works on so many rows and shards."""
-    counts: list[StageCount] = []
-    for stage, artifact in zip(stages, artifacts, strict=True):
-        assert stage.pool is not None
-        abreast = rows / max(1, num_shards) * stage.pool.in_flight * stage.pool.fewest_workers
-        count = StageCount(
-            artifact, rows, abreast, num_shards=num_shards, after=counts[-1] if counts else None
-        )
-        if (used := stage.resources()) is not None:
-            count.sequences, count.max_tokens = used.num_generated, used.max_tokens
-        count.shards_in_flight = stage.pool.in_flight * bundle_size(
-            stage, rows / max(1, num_shards), num_shards
-        )
-        counts.append(count)
-    return counts
-
-
-class _StageProgress:
-    """One stage's status, from its markers and its workers' activity."""
-
-    def __init__(self, count: StageCount, unit: str) -> None:
-        count.refresh()
-        count.shard_seconds = 0.0  # how long an earlier call's shards took says nothing of this one's
-        self.count, self._before = count, count.done
-        folder = count.artifact.folder
-        self.folder = folder.parent if folder.name.startswith(PATCH_PREFIX) else folder
-        self.status = StageStatus(Artifact(self.folder).name, "pending", count.done, count.total, unit)
-        self._meter, self._commits = RateMeter(count.sequences, count.max_tokens), CommitClock(count.abreast)
-        self._is_counted = False
-
-    def backlog(self, pool: PoolActivity) -> Backlog:
-        """What its engines have not been given yet."""
-        count, total = self.count, pool.total
-        # Greedy decoding and further draws request fewer sequences than the settings say.
-        per_row = (
-            total.sequences_requested / total.rows_started if total.sequences_requested else count.sequences
-        )
-        rows = max(0.0, count.expected - self._before - total.rows_started + pool.rows_lost)
-        shard_rows = count.expected / max(1, count.num_shards)
-        return Backlog(
-            self.status.name, rows * per_row, shard_rows * per_row, count.shards_in_flight, count.max_tokens
-        )
-
-    def update(
-        self,
-        pool: PoolActivity | None,
-        before: StageStatus | None,
-        is_next: bool,
-        now: float,
-        ahead: Forecast | None,
-    ) -> None:
-        """Measure again.
-
-        Args:
-            pool: None where no worker has reported on this stage.
-            before: the stage before it in its stream.
-            is_next: whether all stages of the step before it are complete.
-            now: by a monotonic clock.
-            ahead: the forecast of its engines, if there is one.
-        """
-        count = self.count
-        if pool is not None and not self._is_counted:  # a commit may be seen before the first heartbeat
-            self._is_counted, self._meter = True, RateMeter(count.sequences, count.max_tokens)
-        pool = pool or self._commits.activity(count.done - self._before, count.shard_seconds, now)
-        finished = pool.total.rows_finished - pool.rows_redone
-        done = max(count.done, min(count.total, self._before + finished))
-        found = self._meter.estimate(pool, count.expected - self._before, count.shard_seconds, now)
-        if ahead is not None:
-            is_wide = ahead.max_seconds > _WIDE_RANGE * ahead.seconds
-            found = replace(
-                found,
-                seconds_left=ahead.seconds,
-                is_upper_bound=ahead.is_upper_bound,
-                max_seconds_left=ahead.max_seconds if is_wide else None,
-            )
-        elif pool.total.sequences_requested and not pool.total.sequences_finished:
-            found = Estimate()  # the first steps compute prompts, and their token rate says nothing
-        state = "running" if pool.total.rows_started else "starting" if is_next else "pending"
-        if count.is_complete:
-            state, found = "finished", Estimate()
-        elif state == "running" and before is not None and before.state != "finished":
-            found = self._behind(found, before)
-        tokens = found.tokens_per_second or found.rate * count.tally.tokens / max(1, count.done)
-        self.status = replace(
-            self.status,
-            state=state,  # type: ignore[arg-type]
-            done=done,
-            failed=count.failed,
-            shards_done=len(count.tally.files),
-            num_shards=count.num_shards or None,
-            rate=found.rate or None,
-            tokens_per_second=tokens or None,
-            seconds_left=found.seconds_left,
-            is_upper_bound=found.is_upper_bound,
-            max_seconds_left=found.max_seconds_left,
-        )
-
-    def _behind(self, own: Estimate, before: StageStatus) -> Estimate:
-        """A stage cannot end before the one that feeds it, nor go faster for long."""
-        count, feeder = self.count, self.count.after
-        assert feeder is not None
-        if before.seconds_left is None or not before.rate:
-            return Estimate()
-        fed = before.seconds_left + count.shard_seconds
-        # Commits alone do not tell waiting from working: such a stage keeps up unless more than two waves wait for it.
-        is_waiting = not self._is_counted and feeder.done - count.done <= 2 * max(
-            feeder.abreast, count.abreast
-        )
-        if not is_waiting and own.seconds_left is not None and own.seconds_left > fed:
-            return own
-        rate = before.rate
-        tokens = own.tokens_per_second * rate / own.rate if own.rate else 0.0
-        bound = before.max_seconds_left and before.max_seconds_left + count.shard_seconds
-        return Estimate(rate, tokens, fed, before.is_upper_bound, bound)
 
 
 class ProgressMonitor:
@@ -283,9 +56,10 @@ class ProgressMonitor:
     ) -> None:
         self._console, self._clock = console, clock
         self._lock = threading.Lock()
-        self._stages = [_StageProgress(count, unit) for count in counts]
+        self._stages = [StageProgress(count, unit) for count in counts]
         self._earlier = COUNTERS.snapshot()
         HEARTBEATS.clear()
+        self._first_line = math.inf
         self._forecasts: dict[str, Forecast] = {}
         self._last_forecast = self._next_forecast = clock()
         self._bars = _bars(console)
@@ -327,23 +101,27 @@ class ProgressMonitor:
                 if not each.count.is_complete:
                     each.count.refresh()
         pools, now = self._pools(), self._clock()
+        engines = [*batch_states(), *HEARTBEATS.batch_states()]
+        cores_are_taken = any(each["limits"]["is_cpu"] for each in engines)
         if now >= self._next_forecast:
-            self._forecast(pools, now)
+            self._forecast(pools, engines, now)
         before, is_next = None, True
         for each, task in zip(self._stages, self._tasks, strict=True):
             was_starting = each.status.state == "starting"
             pool, ahead = pools.get(each.status.name), self._forecasts.get(each.status.name)
             ahead = ahead and ahead.after(now - self._last_forecast)
-            each.update(pool, before if each.count.after else None, is_next, now, ahead)
+            each.update(pool, before if each.count.after else None, is_next, now, ahead, cores_are_taken)
             before, is_next = each.status, is_next and each.count.is_complete
             self._bars.update(task, completed=each.status.done, told=each.status.pace())
             if was_starting and each.status.state == "running":
-                self._next_line = min(self._next_line, now + FIRST_LINE_SECONDS)
-        if not self._console.is_terminal and now >= self._next_line:
+                self._first_line = min(self._first_line, now + FIRST_LINE_SECONDS)
+        if not self._console.is_terminal and now >= min(self._next_line, self._first_line):
             self._next_line = now + LINE_SECONDS
+            if now >= self._first_line:  # an earlier line has no rate yet
+                self._first_line = math.inf
             self._print_line()
 
-    def _forecast(self, pools: dict[str, PoolActivity], now: float) -> None:
+    def _forecast(self, pools: dict[str, PoolActivity], engines: Sequence[BatchState], now: float) -> None:
         begin = time.thread_time()
         # The first stages of a stream and of its guests share their engines.
         backlogs = [
@@ -351,7 +129,7 @@ class ProgressMonitor:
             for each in self._stages
             if each.count.sequences and each.count.max_tokens and each.count.after is None
         ]
-        self._forecasts = forecast(backlogs, [*batch_states(), *HEARTBEATS.batch_states()])
+        self._forecasts = forecast(backlogs, engines)
         self._last_forecast = now
         self._next_forecast = now + max(FORECAST_SECONDS, _FORECAST_REST * (time.thread_time() - begin))
 

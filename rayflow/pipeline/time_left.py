@@ -57,6 +57,11 @@ class RateMeter:
     def __init__(self, sequences: int = 0, max_tokens: int = 0) -> None:
         self._sequences, self._max_tokens = sequences, max_tokens
         self._samples: list[_Sample] = []
+        self._origin = Activity()
+
+    def restart(self, pool: PoolActivity) -> None:
+        """Measure the rate from now on: the time so far says nothing about it."""
+        self._samples, self._origin = [], pool.total
 
     def estimate(self, pool: PoolActivity, rows: float, shard_seconds: float, now: float) -> Estimate:
         """Take a measurement.
@@ -68,11 +73,11 @@ class RateMeter:
             now: by a monotonic clock.
         """
         total = pool.total
-        if not total.seconds:
+        if total.seconds <= self._origin.seconds:
             return Estimate()
         started = total.rows_started - pool.rows_lost
         by_tokens, is_upper_bound = self._rows_by_tokens(total)
-        by_rows = _rows_by_time(total)
+        by_rows = self._origin.rows_finished + _rows_by_time(total, self._origin)
         done = min(max(by_tokens, by_rows), started + pool.rows_redone)
         latest = _Sample(now, total.seconds, done, total.tokens)
         earlier = self._window_start(latest, shard_seconds)
@@ -80,7 +85,7 @@ class RateMeter:
         workers = max(1, pool.busy if is_all_started else pool.workers)
         scale = workers / (latest.seconds - earlier.seconds)
         rate, tokens = (done - earlier.rows) * scale, (total.tokens - earlier.tokens) * scale
-        if not rate:
+        if rate <= 0:
             return Estimate(tokens_per_second=tokens)
         left = max(max(0.0, rows + pool.rows_redone - done) / rate, 0.0 if is_all_started else shard_seconds)
         return Estimate(rate, tokens, left, is_upper_bound and by_tokens >= by_rows)
@@ -101,7 +106,8 @@ class RateMeter:
 
     def _window_start(self, latest: _Sample, shard_seconds: float) -> _Sample:
         """Keep the sample, and return the one from which the rate is measured."""
-        origin = _Sample(self._samples[0].time if self._samples else latest.time, 0.0, 0.0, 0)
+        begin = self._samples[0].time if self._samples else latest.time
+        origin = _Sample(begin, self._origin.seconds, self._origin.rows_finished, self._origin.tokens)
         elapsed = latest.time - origin.time
         if (
             not self._samples or latest.time - self._samples[-1].time > elapsed / 100
@@ -125,11 +131,10 @@ def _running(total: Activity) -> tuple[int, float]:
     return running, max(0, total.tokens - total.finished_tokens) / max(1, running)
 
 
-def _rows_by_time(total: Activity) -> float:
-    """The finished rows, and what their rate has added since the last one."""
-    if not total.seconds_at_last_row:
-        return total.rows_finished
-    return total.rows_finished * total.seconds / total.seconds_at_last_row
+def _rows_by_time(total: Activity, origin: Activity) -> float:
+    """The rows finished since `origin`, and what their rate has added since the last one."""
+    rows, took = total.rows_finished - origin.rows_finished, total.seconds_at_last_row - origin.seconds
+    return rows * (total.seconds - origin.seconds) / took if took > 0 else rows
 
 
 class CommitClock:

@@ -6,6 +6,7 @@ through `pipeline.runners.ray.heartbeat`.
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -32,6 +33,7 @@ class Activity:
         seconds: during which at least one shard was in progress.
         seconds_at_last_row: `seconds` when the last row was finished.
         sequences_requested: from an engine with a `BatchLog`.
+        idle_shards: begun by a thread that gets only the CPU time that others leave.
     """
 
     tokens: int = 0
@@ -44,6 +46,7 @@ class Activity:
     seconds: float = 0.0
     seconds_at_last_row: float = 0.0
     sequences_requested: int = 0
+    idle_shards: int = 0
 
     def __add__(self, other: Activity) -> Activity:
         return Activity(*(a + b for a, b in zip(vars(self).values(), vars(other).values(), strict=True)))
@@ -123,6 +126,7 @@ class Counters:
             self._advance()
             self._shards.append(shard)
             self._of(stage).rows_started += rows
+            self._of(stage).idle_shards += _has_idle_priority()
         token = self._own.set(shard)
         try:
             yield
@@ -159,6 +163,10 @@ class Counters:
 
     def _of(self, stage: str) -> Activity:
         return self._stages.get(stage) or self._stages.setdefault(stage, Activity())
+
+
+def _has_idle_priority() -> bool:
+    return hasattr(os, "SCHED_IDLE") and os.sched_getscheduler(0) == os.SCHED_IDLE
 
 
 COUNTERS = Counters()

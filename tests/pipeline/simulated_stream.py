@@ -15,6 +15,7 @@ import pytest
 from rich.console import Console
 
 from rayflow.pipeline import progress
+from rayflow.pipeline.stage_progress import StageCount
 from rayflow.pipeline.status_file import StageStatus
 from rayflow.pipeline.worker_activity import Heartbeat, Heartbeats
 from rayflow.runtime.activity import Counters
@@ -34,6 +35,7 @@ class Pool:
         reports: "tokens", "rows", only "shards", or "nothing", as Ray tasks do.
         starts: seconds after which each worker is ready.
         lost_at: when the first worker is lost.
+        is_idle: it has idle priority, and gets a hundredth of its speed while the first stage runs on the CPUs.
     """
 
     name: str
@@ -45,6 +47,7 @@ class Pool:
     reports: str = "tokens"
     starts: tuple[float, ...] = (0.0,)
     lost_at: float = np.inf
+    is_idle: bool = False
     committed: dict[int, Marker] = field(default_factory=dict)
 
 
@@ -64,13 +67,13 @@ class _Worker:
             self.lengths, self.made = np.append(self.lengths, lengths), np.append(self.made, 0 * lengths)
             self.rows = np.append(self.rows, [row] * len(lengths))
 
-    def work(self) -> list[int]:
+    def work(self, share: float) -> list[int]:
         """For a second; returns the shards that it commits."""
         running = min(self.pool.batch, len(self.lengths))
         if not running:
             return []
         before = self.made[:running].copy()
-        steps = self.pool.speed / running
+        steps = share * self.pool.speed / running
         self.made[:running] = np.minimum(before + steps, self.lengths[:running])
         ended = self.made >= self.lengths
         if self.pool.reports == "tokens":
@@ -108,9 +111,9 @@ def simulate(
     now = 0
     beats = Heartbeats(lambda: now)
     patch.setattr(progress, "HEARTBEATS", beats)
-    counts: list[progress.StageCount] = []
+    counts: list[StageCount] = []
     for pool in pools:
-        count = progress.StageCount(
+        count = StageCount(
             SimpleNamespace(folder=Path(f"run/02-{pool.name}"), shards=committed_shards(pool.committed)),
             num_shards * SHARD,
             SHARD * pool.in_flight * len(pool.starts),
@@ -132,14 +135,18 @@ def simulate(
                 if number == 0 and now >= pool.lost_at:
                     queues[place].extend(worker.shards if now == pool.lost_at else ())
                 elif now >= start:
+                    patch.setattr(
+                        "rayflow.runtime.activity._has_idle_priority", lambda idle=pool.is_idle: idle
+                    )
                     while queues[place] and len(worker.shards) < pool.in_flight:
                         worker.take(queues[place].popleft())
                     alive.append((place, number, worker))
         now += 1
+        engines = [{"limits": {"is_cpu": True}, "shards": []}] * (len(pools[0].committed) < num_shards)
         for place, number, worker in alive:
-            queues[place + 1].extend(worker.work())
+            queues[place + 1].extend(worker.work(0.01 if engines and worker.pool.is_idle else 1))
             if worker.pool.reports != "nothing":
-                beats.note(f"{place}-{number}", Heartbeat(worker.counters.snapshot(), now))
+                beats.note(f"{place}-{number}", Heartbeat(worker.counters.snapshot(), now, engines=engines))
         monitor.refresh()
         history.append(monitor.statuses())
         lines += [(now, line) for line in text.getvalue().splitlines()[len(lines) :]]

@@ -13,7 +13,8 @@ from rich.console import Console
 
 from rayflow.config import RunConfig
 from rayflow.core.formatting import duration
-from rayflow.pipeline.progress import StageCount, StepProgress, stopwatch
+from rayflow.pipeline.progress import StepProgress, stopwatch
+from rayflow.pipeline.stage_progress import StageCount
 from rayflow.storage.files import read_json
 from tests.pipeline.helpers import data_plan, run_data
 

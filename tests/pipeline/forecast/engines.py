@@ -12,6 +12,7 @@ import numpy as np
 from rich.console import Console
 
 from rayflow.pipeline import progress
+from rayflow.pipeline.stage_progress import StageCount
 from rayflow.pipeline.worker_activity import Heartbeat, Heartbeats
 from rayflow.runtime.activity import Counters
 from rayflow.runtime.batch_log import BatchLog
@@ -93,7 +94,7 @@ def run(stages, engines, patch, interval=10):
     patch.setattr(progress, "HEARTBEATS", beats)
     patch.setattr(progress, "_FORECAST_REST", 0)
     counts = [
-        progress.StageCount(
+        StageCount(
             SimpleNamespace(folder=Path(f"run/02-{each.name}"), shards=committed_shards(each.committed)),
             len(each.lengths),
             num_shards=len(each.lengths) // SHARD,
