@@ -1,8 +1,8 @@
 """What a person sees while a stage runs: rows done, rate, time left; and the brake for failing rows.
 
 Failures are read from the committed markers, and the progress within shards from the workers' counters (see
-`stage_progress`). The time of work that several calls did is added up in a file, so that what a killed call took is known
-too.
+`stage_progress`). The time of work that several calls did is added up in a file, so that what a killed call took is
+known too.
 """
 
 from __future__ import annotations

@@ -196,9 +196,8 @@ class StageProgress:
         done = max(count.done, min(count.total, self._before + finished))
         if is_starved := cores_are_taken and pool.total.idle_shards and count.after is not None:
             self._meter.restart(pool)
-        shard_seconds = (
-            0.0 if pool.total.idle_shards else count.shard_seconds
-        )  # it may have waited for the cores
+        # With idle priority, a shard's time includes its wait for the cores.
+        shard_seconds = 0.0 if pool.total.idle_shards else count.shard_seconds
         found = self._meter.estimate(pool, count.expected - self._before, shard_seconds, now)
         if ahead is not None:
             is_wide = ahead.max_seconds > _WIDE_RANGE * ahead.seconds

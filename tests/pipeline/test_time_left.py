@@ -107,8 +107,8 @@ def test_lines_come_long_before_the_first_shard(monkeypatch: pytest.MonkeyPatch)
     second, line = lines[1]
     assert second <= 40 + 30 and "tokens/s, at most" in line
     assert max(np.diff([second for second, _ in lines])) <= 30
-    (read,), _ = read_log(lines[4][1], is_running=True)
-    shown = history[lines[4][0] - 1][0]
+    (read,), _ = read_log(lines[6][1], is_running=True)
+    shown = history[lines[6][0] - 1][0]
     assert (read.name, read.done, read.total, read.is_upper_bound) == ("sample", 0, 24, True)
     assert (read.seconds_left, read.tokens_per_second) == pytest.approx((shown.seconds_left, 512), rel=0.02)
 

@@ -36,7 +36,8 @@ def fit_step_cost(moments: np.ndarray, is_cpu: bool) -> StepCost | None:
     # The unknowns are multiples of the prior, and the ridge pulls them towards 1.
     left, right = products * np.outer(prior, prior), target * prior
     noise = max(0.0, 1 - right @ np.linalg.pinv(left) @ right)
-    weight = _PRIOR_WEIGHT + _NOISE_WEIGHT * noise
+    decoding = max(0.01, 1 - right[-1])  # steps that mostly compute prompts say little about the other costs
+    weight = _PRIOR_WEIGHT / decoding**2 + _NOISE_WEIGHT * noise
     left, right = left + weight * np.eye(len(prior)), right + weight
     best = np.zeros(len(prior))
     for free in map(np.array, product((True, False), repeat=len(prior))):
