@@ -96,7 +96,10 @@ class DiesOnce(ScoreStage):
     always: bool = False
 
     async def process(self, rows):  # noqa: ANN001, ANN201
-        if any("number 5" in row.prompt for row in rows) and (self.always or not Path(self.flag).exists()):
+        has_flag = Path(self.flag).exists()
+        if self.always:  # on every shard but the first, whichever Ray hands out first
+            Path(self.flag).touch()
+        if has_flag if self.always else not has_flag and any("number 5" in row.prompt for row in rows):
             Path(self.flag).write_text(str(os.getpid()))
             await asyncio.sleep(1)  # the other shards in flight are committed meanwhile
             raise EngineDeadError("gone")
