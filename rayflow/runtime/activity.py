@@ -57,7 +57,7 @@ class Activity:
 
 @dataclass(eq=False)
 class Shard:
-    """One that is in progress."""
+    """A shard in progress."""
 
     stage: str
     rows_left: int

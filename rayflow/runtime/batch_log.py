@@ -38,7 +38,7 @@ class EngineLimits(TypedDict):
 
 
 class StageLengths(TypedDict):
-    """Of one stage in one engine.
+    """The prompt and response lengths of one stage in one engine.
 
     Attributes:
         prompt: mean tokens of a sequence's prompt.
@@ -209,12 +209,12 @@ def register(log: BatchLog) -> None:
 
 
 def batch_states() -> list[BatchState]:
-    """Of this process's engines that work on a shard."""
+    """The states of this process's engines that work on a shard."""
     with _LOGS_LOCK:
         return [state for log in _LOGS if (state := log.state())["shards"]]
 
 
 def _rounded(length: int) -> int:
-    """To the middle of the lengths with the same leading bits."""
+    """Round to the middle of the lengths with the same leading bits."""
     dropped = max(0, length.bit_length() - _LENGTH_BITS)
     return (length >> dropped << dropped) + (1 << dropped >> 1)

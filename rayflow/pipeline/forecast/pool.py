@@ -23,7 +23,7 @@ _SIMULATED_FLIGHTS = 3
 _SIMULATED_BATCHES = 6
 """If the shards in flight fill the batch more often than this, only a part of each is simulated."""
 _SIMULATED_SEQUENCES = 64
-"""At least, so that a rare long response is among them."""
+"""The smallest sample of sequences that is likely to include a rare long response."""
 _FITTED_ENGINES = 32
 _BORROWED = 16
 """A stage with fewer finished responses is also given the lengths of the first stage, with the weight of so many."""
@@ -54,7 +54,7 @@ class Forecast(NamedTuple):
     is_upper_bound: bool
 
     def after(self, seconds: float) -> Forecast:
-        """The same, so much later."""
+        """This forecast after `seconds` have passed."""
         return Forecast(
             max(0.0, self.seconds - seconds), max(0.0, self.max_seconds - seconds), self.is_upper_bound
         )
@@ -75,8 +75,8 @@ def forecast(backlogs: Sequence[Backlog], engines: Sequence[BatchState]) -> dict
     backlogs, held = backlogs[: active[-1] + 2], held[:, : active[-1] + 2]
     likely, longest = (_stages(backlogs, engines, upper_bound) for upper_bound in (False, True))
     found, busiest = {}, held.argmax(axis=0)
+    waiting = np.array([each.sequences for each in backlogs])
     for index in set(busiest[active]):
-        waiting = np.array([each.sequences for each in backlogs])
         shares = np.clip(waiting / len(engines) + held.mean(axis=0) - held[index], 0, waiting)
         seconds, bounds = (_seconds(each, shares, engines[index], cost) for each in (likely, longest))
         for place in active[busiest[active] == index]:
@@ -119,7 +119,7 @@ def _stages(backlogs: Sequence[Backlog], engines: Sequence[BatchState], upper_bo
 
 
 def _histograms(engines: Sequence[BatchState], name: str) -> list[Histogram]:
-    """Of a stage's finished, running and looping responses."""
+    """The lengths of a stage's finished, running and looping responses."""
     return [
         [pair for engine in engines for pair in engine["stages"][name]["finished"]],
         [pair for engine in engines for pair in _running(engine, name)],
@@ -157,7 +157,7 @@ def _seconds(stages: Sequence[_Stage], shares: np.ndarray, engine: BatchState, c
 
 
 def _shard_sizes(backlog: Backlog, sequences: float) -> list[int]:
-    """Of the waiting shards that are simulated."""
+    """The number of sequences in each waiting shard that is simulated."""
     size = max(1, round(backlog.shard_sequences))
     limit = _SIMULATED_FLIGHTS * max(size * backlog.shards_in_flight, _SIMULATED_SEQUENCES)
     number = min(round(sequences), limit)
@@ -187,7 +187,7 @@ def _sequences(
 
 
 def _simulated_fraction(stage: _Stage, limits: EngineLimits) -> float:
-    """Of the waiting sequences in each shard."""
+    """The fraction of each shard's waiting sequences that is simulated."""
     held = stage.prompts["prefill"] + stage.lengths.draw(np.zeros(_SIMULATED_SEQUENCES)).mean() / 2
     batch = min(limits["max_num_seqs"], limits["cache_tokens"] / held)
     in_flight = max(1.0, stage.backlog.shard_sequences) * stage.backlog.shards_in_flight
