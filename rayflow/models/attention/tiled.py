@@ -5,6 +5,7 @@ query's tiles are merged by their log-sum-exps. Given the merged output and log-
 computes each tile's part of the exact gradient, as in ring attention (arXiv:2310.01889).
 
 The kernel computes in float32. The gradients of a bfloat16 model's large tiles come from `bfloat16_backward`.
+On x86, the forward pass is that of `paged`, which is faster.
 """
 
 from __future__ import annotations
@@ -86,6 +87,29 @@ def _triangle(start: int, length: int, offset: int) -> Iterator[_Tile]:
     yield _Tile(slice(middle, start + length), slice(offset + start, offset + middle), False)
 
 
+def _flash_forward(
+    query: torch.Tensor, key: torch.Tensor, value: torch.Tensor, row: ForkedRow, scale: float
+) -> tuple[torch.Tensor, torch.Tensor]:
+    """As `paged.forward`, for any processor and head size."""
+    kernel = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu
+    given = query, key, value
+    query, key, value = (each[None].float() for each in given)  # the kernel is slower in bfloat16
+    _, heads, tokens, width = query.shape
+    result = query.new_empty(tokens, heads, width)
+    output, lse = result[None].transpose(1, 2), query.new_empty(1, tokens, heads).transpose(1, 2)
+    for queries, keys, is_causal in row.cached(_tiles):
+        part, part_lse = kernel(
+            query[:, :, queries], key[:, :, keys], value[:, :, keys], 0.0, is_causal, scale=scale
+        )
+        if is_causal:
+            output[:, :, queries], lse[:, :, queries] = part, part_lse
+        else:
+            merged = torch.logaddexp(lse[:, :, queries], part_lse)
+            output[:, :, queries].lerp_(part, (part_lse - merged).exp_()[..., None])
+            lse[:, :, queries] = merged
+    return result.to(given[0].dtype), lse[0].T
+
+
 class _TiledAttention(torch.autograd.Function):
     @staticmethod
     def forward(
@@ -96,25 +120,13 @@ class _TiledAttention(torch.autograd.Function):
         row: ForkedRow,
         scale: float | None,
     ) -> torch.Tensor:
-        kernel = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu
-        given = query, key, value
-        query, key, value = (each[None].float() for each in given)  # the kernel is slower in bfloat16
-        _, heads, tokens, width = query.shape
-        result = query.new_empty(tokens, heads, width)
-        output, lse = result[None].transpose(1, 2), query.new_empty(1, tokens, heads).transpose(1, 2)
-        for queries, keys, is_causal in row.cached(_tiles):
-            part, part_lse = kernel(
-                query[:, :, queries], key[:, :, keys], value[:, :, keys], 0.0, is_causal, scale=scale
-            )
-            if is_causal:
-                output[:, :, queries], lse[:, :, queries] = part, part_lse
-            else:
-                merged = torch.logaddexp(lse[:, :, queries], part_lse)
-                output[:, :, queries].lerp_(part, (part_lse - merged).exp_()[..., None])
-                lse[:, :, queries] = merged
-        result = result.to(given[0].dtype)
-        ctx.save_for_backward(*given, result, lse)
-        ctx.row, ctx.scale = row, width**-0.5 if scale is None else scale
+        from rayflow.models.attention import paged  # Numba is of no use on GPUs
+        from rayflow.models.cpu import paged_attention
+
+        ctx.row, ctx.scale = row, query.shape[-1] ** -0.5 if scale is None else scale
+        forward = paged.forward if paged_attention.supports(query, key, value) else _flash_forward
+        result, lse = forward(query, key, value, row, ctx.scale)
+        ctx.save_for_backward(query, key, value, result, lse.T[None])
         return result
 
     @staticmethod

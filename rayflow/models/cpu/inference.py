@@ -1,13 +1,18 @@
-"""Linear layers for inference on CPUs, with their weights in oneDNN's blocked layout.
+"""A transformers model for inference on CPUs: a fused RMSNorm, and weights in oneDNN's blocked layout.
 
 `torch.nn.Linear` converts its weight to that layout at every call, which takes a tenth of a product in bfloat16.
 """
 
 from __future__ import annotations
 
+from functools import partial
+from typing import Any
+
 import torch
 from torch import nn
 
+from rayflow.models.cpu import rms_norm
+from rayflow.models.llama_modules import is_rms_norm
 from rayflow.runtime.hardware import processor_has
 
 
@@ -24,8 +29,22 @@ class PackedLinear(nn.Module):
         return torch.ops.mkldnn._linear_pointwise(states, self._weight, self.bias, "none", [], "")
 
 
-def pack_weights(model: nn.Module) -> None:
-    """Replace the attention and MLP projections that are in bfloat16 on a CPU. The model cannot be saved afterwards."""
+def optimize_for_inference(model: nn.Module) -> None:
+    """Change the model in place. It cannot be trained or saved afterwards."""
+    _pack_weights(model)
+    for module in model.modules():
+        if is_rms_norm(module):
+            module.forward = partial(_norm, module)
+
+
+def _norm(module: Any, hidden_states: torch.Tensor) -> torch.Tensor:
+    if rms_norm.supports(hidden_states, module.weight):
+        return rms_norm.rms_norm(hidden_states, module.weight, module.variance_epsilon)
+    return type(module).forward(module, hidden_states)
+
+
+def _pack_weights(model: nn.Module) -> None:
+    """Replace the attention and MLP projections that are in bfloat16 on a CPU."""
     if not (torch.backends.mkldnn.is_available() and processor_has(torch.bfloat16)):
         return
     # The list has no leaves, so that each original weight is freed when its layer is replaced.

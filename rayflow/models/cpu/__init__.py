@@ -1,0 +1,1 @@
+"""CPU kernels, compiled by Numba: see README.md."""
