@@ -30,6 +30,7 @@ from rayflow.runtime.threads import every
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json, replacing
 from rayflow.storage.paths import Place, poll_seconds
+from rayflow.training.time_left import Estimate
 
 POLL_SECONDS = 0.5
 LINE_SECONDS = 30.0
@@ -161,6 +162,7 @@ class StepProgress:
         console: for the person who waits.
         total: steps.
         artifact: of the stage that trains, whose status is published; None publishes nothing.
+        time_left_path: where the workers keep their estimate. Until there is one, the rate of steps is extrapolated.
         clock: monotonic.
     """
 
@@ -169,6 +171,7 @@ class StepProgress:
         console: Console,
         total: int,
         artifact: Artifact | None = None,
+        time_left_path: Place | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._console, self._artifact, self._clock = console, artifact, clock
@@ -178,6 +181,10 @@ class StepProgress:
         self.status = StageStatus(
             artifact.name if artifact else "train", "starting", total=total, unit="steps"
         )
+        self._time_left_path, self._lock = time_left_path, threading.Lock()
+        self._estimate: Estimate | None = None
+        self._expected_end: float | None = None
+        self._loss = ""
         self._first: tuple[int, float] | None = None
         self._next_line = clock() + min(FIRST_LINE_SECONDS, LINE_SECONDS)
         self._ends = contextlib.ExitStack()
@@ -186,6 +193,11 @@ class StepProgress:
         self._ends.enter_context(self._bar)
         if self._artifact is not None:
             self._ends.enter_context(published(self._artifact.folder.parent, lambda: [self.status]))
+        if (path := self._time_left_path) is not None:
+            path.unlink(missing_ok=True)  # of a killed command
+            self._ends.enter_context(
+                every(poll_seconds(path, POLL_SECONDS), self.refresh, "progress", rest=20)
+            )
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -197,19 +209,34 @@ class StepProgress:
         first, begin = self._first = self._first or (step, now)  # the first step's time includes the start
         # Over the whole training: checkpoints and validations come only every so many steps.
         rate = (step - first) / (now - begin) if step > first and now > begin else None
-        self.status = replace(
-            self.status,
-            state="running",
-            done=step,
-            rate=rate,
-            tokens_per_second=metrics.get("tokens_per_second") or None,
-            seconds_left=(self._total - step) / rate if rate and step < self._total else None,
-        )
-        told = ", ".join(part for part in (f"loss {metrics['loss']:.4f}", self.status.pace()) if part)
+        with self._lock:
+            speed = metrics.get("tokens_per_second") or None
+            self.status = replace(self.status, state="running", done=step, rate=rate, tokens_per_second=speed)
+            self._loss = f"loss {metrics['loss']:.4f}"
+            if rate and self._estimate is None:
+                self._expected_end = now + (self._total - step) / rate
+            self._show(now)
+
+    def refresh(self) -> None:
+        """Show the progress within a step."""
+        estimate = Estimate.read(self._time_left_path) if self._time_left_path else None
+        with self._lock:
+            now = self._clock()
+            if estimate is not None and estimate != self._estimate:
+                if self.status.state == "starting":
+                    self.status = replace(self.status, state="running", done=math.ceil(estimate.steps) - 1)
+                    self._next_line = min(self._next_line, now + FIRST_LINE_SECONDS)
+                self._estimate, self._expected_end = estimate, now + estimate.seconds_left
+            self._show(now)
+
+    def _show(self, now: float) -> None:
+        end, step = self._expected_end, self.status.done or 0
+        self.status = replace(self.status, seconds_left=end - now if end is not None and end > now else None)
+        told = ", ".join(part for part in (self._loss, self.status.pace()) if part)
         self._bar.update(self._task, completed=step, told=told)
         if not self._console.is_terminal and now >= self._next_line:
             self._next_line = now + LINE_SECONDS
-            self._console.print(f"  train {step}/{self._total} steps ({told})")
+            self._console.print(f"  train {step}/{self._total} steps" + (f" ({told})" if told else ""))
 
 
 def _bars(console: Console) -> Progress:

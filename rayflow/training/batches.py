@@ -73,6 +73,12 @@ class OptimizerStep:
         )
         return steps + looks // 3
 
+    def fractions_done(self, rank: int, shared: bool) -> Iterator[float]:
+        """After each forward and each backward pass of a worker, in their order. A backward pass counts twice."""
+        costs = [padded_tokens(each.shares, shared) for each in self.looks[rank]]
+        costs += [n * padded_tokens(each.shares, shared) for each in self.micro_steps[rank] for n in (1, 2)]
+        return iter((np.cumsum(costs) / sum(costs)).tolist())
+
 
 @dataclass(frozen=True)
 class Batching:
@@ -96,6 +102,10 @@ class Batching:
         """Optimizer steps of one epoch: nothing is dropped, so the remainder is a step of its own."""
         return math.ceil(num_groups / self.batch_size)
 
+    def shuffled(self, members: Sequence[int], epoch: int) -> np.ndarray:
+        """The groups of an epoch in the order of training, [n] int64."""
+        return np.asarray(members, dtype=np.int64)[rng(self.seed, "train", epoch).permutation(len(members))]
+
 
 def epoch_plan(
     batching: Batching,
@@ -116,7 +126,7 @@ def epoch_plan(
         epoch: 0-based; each epoch has its own shuffle.
         done: how many of its steps to pass over.
     """
-    order = np.asarray(members, dtype=np.int64)[rng(batching.seed, "train", epoch).permutation(len(members))]
+    order = batching.shuffled(members, epoch)
     size = batching.batch_size
     for begin in range(done * size, len(order), size):
         yield _optimizer_step(epoch, order[begin : begin + size].tolist(), batching, components)

@@ -70,6 +70,11 @@ class TrainJob:
         return as_place(self.output_dir) / "saving"
 
     @property
+    def time_left_path(self) -> Place:
+        """The latest `time_left.Estimate`, while the steps run."""
+        return as_place(self.output_dir) / "time-left.json"
+
+    @property
     def converted_dir(self) -> Place:
         """Where a checkpoint is converted for another number of workers; all machines see it."""
         return as_place(self.output_dir) / "universal"

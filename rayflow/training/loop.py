@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import replace
 
 import numpy as np
@@ -17,6 +19,7 @@ from rayflow.training.memory_settings import MemorySettings
 from rayflow.training.metrics import Metrics, MetricsLog
 from rayflow.training.read_back import Probe, SavedModelError, probe_groups
 from rayflow.training.steps import Steps
+from rayflow.training.time_left import TrainingTimer
 from rayflow.training.worker_memory import (
     agreed_settings,
     expandable_segments,
@@ -68,30 +71,37 @@ def _train(
     with store.newest() as folder:
         done = backend.load_state(folder) if folder is not None else 0
     probe = _probe(job, steps)
+    begin = time.monotonic()
     if trial_save and not done:
         try_to_save(job, backend, probe)
+    validate_every = job.options.choose.every_steps if job.options.choose else None
+    timer = TrainingTimer(steps.tokens_by_step(), time.monotonic() - begin, validate_every)
     log = MetricsLog(job.metrics_path, done) if backend.rank == 0 else None
     chooser = Chooser(job, backend, store, done, probe) if job.options.choose else None
     every, pace = job.options.checkpoint_every_steps, Pace()
-    for number, plan in steps.plans(first=done):
-        if chooser is not None and chooser.finished:
-            break
-        if number == done + 1 and settings.gpu_bytes:
-            try_largest_pass(given, settings, steps, is_fresh=not done)
-        with reporting_out_of_memory(given, settings, in_pass=True):
-            metrics = steps.run(number, plan)
-        if chooser is not None:
-            metrics |= chooser.after(number, steps.total)
-        if log is not None:
-            log.append(metrics)
-            if on_step is not None:
-                on_step(metrics)
-        due = every and number % every == 0 and number < steps.total
-        if due and _agree(backend, pace.has_time()):
+    with timer.published(job.time_left_path) if backend.rank == 0 else nullcontext():
+        for number, plan in steps.plans(first=done):
+            if chooser is not None and chooser.finished:
+                break
+            if number == done + 1 and settings.gpu_bytes:
+                try_largest_pass(given, settings, steps, is_fresh=not done)
+            timer.begin_step(number)
+            with reporting_out_of_memory(given, settings, in_pass=True):
+                metrics = steps.run(number, plan, timer.advance)
+            begin = time.monotonic()
+            if chooser is not None and (validation := chooser.after(number, steps.total)):
+                timer.add_validation(time.monotonic() - begin)
+                metrics |= validation
             if log is not None:
-                log.flush()
-            with pace.saving():
-                store.save(number, lambda path, number=number: backend.save_state(path, number))
+                log.append(metrics)
+                if on_step is not None:
+                    on_step(metrics)
+            due = every and number % every == 0 and number < steps.total
+            if due and _agree(backend, pace.has_time()):
+                if log is not None:
+                    log.flush()
+                with pace.saving():
+                    store.save(number, lambda path, number=number: backend.save_state(path, number))
     if log is not None:
         log.flush()
     if chooser is not None:

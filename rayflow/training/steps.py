@@ -13,7 +13,7 @@ from __future__ import annotations
 import resource
 import sys
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -84,6 +84,16 @@ class Steps:
             plan = epoch_plan(self.batching, self._components, self._members_of(epoch), epoch, done)
             yield from enumerate(plan, start=begin + done + 1)
 
+    def tokens_by_step(self) -> np.ndarray:
+        """[total] int64, the tokens of each global batch."""
+        lengths = self.groups.lengths()
+        tokens = (
+            lengths.prompt * (1 if self.layout.shared else lengths.num_responses) + lengths.response_total
+        )
+        starts = np.arange(self.per_epoch) * self.batching.batch_size
+        orders = (self.batching.shuffled(self._members_of(i), i) for i in range(self.options.num_epochs))
+        return np.concatenate([np.add.reduceat(tokens[order], starts) for order in orders])
+
     def _members_of(self, epoch: int) -> np.ndarray:
         """The groups of one epoch, [n] int64: one order of every item (see `TrainJob.orders`)."""
         items = np.arange(0, len(self.groups), self.orders)
@@ -95,24 +105,34 @@ class Steps:
         pairs = group.pairs if needs(self.loss).separable else None
         return components(index, len(group.prompt_token_ids), group.response_token_ids, pairs)
 
-    def run(self, number: int, plan: OptimizerStep) -> Metrics:
-        """One optimizer step; the metrics are the same on every worker."""
+    def run(
+        self, number: int, plan: OptimizerStep, on_pass: Callable[[float], None] = lambda _: None
+    ) -> Metrics:
+        """One optimizer step; the metrics are the same on every worker. `on_pass` gets the fraction that is done."""
         started, rank = time.monotonic(), self.backend.rank
         units = {unit: int(count[list(plan.groups)].sum()) for unit, count in self.counts.items()}
         batch = _GlobalBatch({index: self.groups[index] for index in plan.groups})
         known = np.zeros(batch.size)
+        fractions = plan.fractions_done(rank, self.layout.shared)
+
+        def forward(micro_step: MicroStep) -> torch.Tensor:
+            logprobs = self.backend.logprobs(self._pack(micro_step, batch))
+            on_pass(next(fractions))
+            return logprobs
+
         if plan.looks[rank]:
             with torch.no_grad():
-                looked = [(each, self.backend.logprobs(self._pack(each, batch))) for each in plan.looks[rank]]
+                looked = [(each, forward(each)) for each in plan.looks[rank]]
             known = self._exchanged(looked, batch)
         micro_steps, scored = plan.micro_steps[rank], []
         for i, micro_step in enumerate(micro_steps):
-            logprobs = self.backend.logprobs(self._pack(micro_step, batch))
+            logprobs = forward(micro_step)
             loss = logprobs.sum() * 0
             if micro_step.weight:
                 inputs = batch.loss_inputs(micro_step.shares, logprobs, known, units)
                 loss = loss + loss_items(self.loss, inputs).sum() / units[self.loss.unit]
             self.backend.backward(loss, i == len(micro_steps) - 1)
+            on_pass(next(fractions))
             scored.append((micro_step, logprobs.detach()))
         values = torch.from_numpy(self._exchanged(scored, batch)).to(logprobs)
         rate = learning_rate(self.options, number - 1, self.total)

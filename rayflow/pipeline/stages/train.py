@@ -128,7 +128,8 @@ class TrainStage(WholeStage):
             self.options, self.model, groups, folder, self.seed, judge, self.objective, self.orders
         )
         per_epoch = math.ceil(np.count_nonzero(units) / self.orders / self.options.batch_size)
-        with StepProgress(context.console, per_epoch * self.options.num_epochs, context.artifact) as progress:
+        total = per_epoch * self.options.num_epochs
+        with StepProgress(context.console, total, context.artifact, job.time_left_path) as progress:
 
             def on_step(metrics: dict[str, float]) -> None:
                 progress.update(metrics)

@@ -41,6 +41,7 @@ from rayflow.storage.log_file import LogFile
 from rayflow.storage.notices import relayed_notices
 from rayflow.storage.paths import Place, local
 from rayflow.training.metrics import read_metrics
+from rayflow.training.time_left import Estimate
 
 if TYPE_CHECKING:
     from rayflow.pipeline.runners.ray.resident_pool import ResidentPool
@@ -252,9 +253,9 @@ def _grows_anywhere(stages: Sequence[ShardStage]) -> str:
     )
 
 
-def _training_progress(job: TrainJob) -> tuple[int, ...]:
+def _training_progress(job: TrainJob) -> tuple[object, ...]:
     """What changes as long as a training goes on: its files, and what its workers read, write and generate."""
-    life = HEARTBEATS.signs_of_life()
+    life = HEARTBEATS.signs_of_life(), Estimate.read(job.time_left_path)
     if isinstance(job.output_dir, Bucket):  # also the files of a checkpoint on its way there
         entries = job.output_dir.entries()
         return life, *(each.st_size for each in entries if not each.name.startswith(("logs/", "seconds")))

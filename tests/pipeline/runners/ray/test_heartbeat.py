@@ -58,8 +58,11 @@ def test_a_shard_may_take_longer_than_the_stall_limit(
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_a_training_worker_shows_life_by_its_checkpoints_and_its_validation(tmp_path: Path) -> None:
-    paths = {name: tmp_path / name for name in ("converted_dir", "metrics_path", "saving_progress_path")}
+def test_a_training_worker_shows_life_by_its_passes_checkpoints_and_validation(tmp_path: Path) -> None:
+    paths = {
+        name: tmp_path / name
+        for name in ("converted_dir", "metrics_path", "saving_progress_path", "time_left_path")
+    }
     job, elsewhere = SimpleNamespace(output_dir=tmp_path, **paths), tmp_path / "to-load"
     elsewhere.write_bytes(bytes(8 << 20))
     HEARTBEATS.clear()
@@ -68,9 +71,12 @@ def test_a_training_worker_shows_life_by_its_checkpoints_and_its_validation(tmp_
         (tmp_path / "checkpoints" / "step-1").mkdir(parents=True)
         (tmp_path / "checkpoints" / "step-1" / "weights").write_bytes(bytes(10))
 
+    def end_a_pass():
+        job.time_left_path.write_text('{"steps": 0.1, "seconds_left": 9000}')
+
     with listening(TRAINING), heartbeats(TRAINING, 0.05, with_io=True):
         wait_until(lambda: HEARTBEATS._latest)
-        for act in (elsewhere.read_bytes, lambda: count_tokens(5), write):
+        for act in (elsewhere.read_bytes, lambda: count_tokens(5), write, end_a_pass):
             before = _training_progress(job)
             act()
             wait_until(lambda before=before: _training_progress(job) != before)
