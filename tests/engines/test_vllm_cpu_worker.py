@@ -43,6 +43,6 @@ async def test_a_mixed_batch_before_and_after_new_weights(tiny_model, forward_lo
             assert await engine.load_model(model)
             await asyncio.gather(*map(check, SETTINGS))
             (counts,) = await engine._engine.collective_rpc("take_counts")
-            assert set(counts) == {"_attention", "_keep_top_k", "_logsumexp", "_rms_norm"}
+            assert set(counts) == {"_attention", "_keep_top_k", "_logsumexp", "_rms_norm", "_swiglu"}
     finally:
         engine.close()

@@ -1,4 +1,4 @@
-"""A transformers model for inference on CPUs: a fused RMSNorm, and weights in oneDNN's blocked layout.
+"""A transformers model for inference on CPUs: fused RMSNorm and SwiGLU, and weights in oneDNN's blocked layout.
 
 `torch.nn.Linear` converts its weight to that layout at every call, which takes a tenth of a product in bfloat16.
 """
@@ -11,8 +11,8 @@ from typing import Any
 import torch
 from torch import nn
 
-from rayflow.models.cpu import rms_norm
-from rayflow.models.llama_modules import is_rms_norm
+from rayflow.models.cpu import rms_norm, swiglu
+from rayflow.models.llama_modules import is_rms_norm, is_swiglu
 from rayflow.runtime.hardware import processor_has
 
 
@@ -35,12 +35,21 @@ def optimize_for_inference(model: nn.Module) -> None:
     for module in model.modules():
         if is_rms_norm(module):
             module.forward = partial(_norm, module)
+        elif is_swiglu(module):
+            module.forward = partial(_mlp, module)
 
 
 def _norm(module: Any, hidden_states: torch.Tensor) -> torch.Tensor:
     if rms_norm.supports(hidden_states, module.weight):
         return rms_norm.rms_norm(hidden_states, module.weight, module.variance_epsilon)
     return type(module).forward(module, hidden_states)
+
+
+def _mlp(module: Any, x: torch.Tensor) -> torch.Tensor:
+    gate, up = module.gate_proj(x), module.up_proj(x)
+    return module.down_proj(
+        swiglu.swiglu(gate, up) if swiglu.supports(gate, up) else module.act_fn(gate) * up
+    )
 
 
 def _pack_weights(model: nn.Module) -> None:

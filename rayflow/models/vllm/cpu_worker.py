@@ -1,4 +1,4 @@
-"""vLLM's CPU worker with faster attention, sampling and RMSNorm for large batches (see `models.cpu`).
+"""vLLM's CPU worker with faster attention, sampling, RMSNorm and SwiGLU for large batches (see `models.cpu`).
 
 The hooks and the cache's layout are not public in vLLM, whose version is pinned.
 tests/engines/test_vllm_cpu_worker.py fails if they change.
@@ -11,13 +11,14 @@ from typing import Any
 
 import numpy as np
 import torch
+from vllm.model_executor.layers.activation import SiluAndMul
 from vllm.model_executor.layers.layernorm import RMSNorm
 from vllm.v1.attention.backend import AttentionType
 from vllm.v1.attention.backends.cpu_attn import CPUAttentionBackendImpl
 from vllm.v1.sample.sampler import Sampler
 from vllm.v1.worker.cpu_worker import CPUWorker
 
-from rayflow.models.cpu import paged_attention, rms_norm
+from rayflow.models.cpu import paged_attention, rms_norm, swiglu
 from rayflow.models.vllm.cpu_sampler import CpuSampler
 
 MIN_SEQUENCES = 16
@@ -41,6 +42,8 @@ class CpuWorker(CPUWorker):
                 module.impl.__class__ = _Attention
             elif type(module) is RMSNorm and self.model_config.enforce_eager:  # compilation fuses it too
                 module.forward = partial(_add_and_normalize, module)
+            elif type(module) is SiluAndMul and self.model_config.enforce_eager:
+                module.forward = _silu_and_mul
 
 
 def _is_plain_attention(impl: Any) -> bool:
@@ -93,3 +96,8 @@ def _add_and_normalize(norm: Any, x: torch.Tensor, residual: torch.Tensor | None
     states = x if residual is None else x + residual
     normalized = rms_norm.rms_norm(states, norm.weight, norm.variance_epsilon)
     return normalized if residual is None else (normalized, states)
+
+
+def _silu_and_mul(x: torch.Tensor) -> torch.Tensor:
+    gate, up = x.chunk(2, dim=-1)
+    return swiglu.swiglu(gate, up) if swiglu.supports(gate, up) else SiluAndMul.forward_native(x)

@@ -24,7 +24,16 @@ def test_packing_keeps_the_hidden_states(family):
     assert (packed - plain).norm() < 0.01 * plain.norm()
 
 
-def test_float32_is_left_as_it_is():
+@pytest.mark.parametrize("family", sorted(SHARED_FAMILIES))
+@torch.inference_mode()
+def test_the_kernels_keep_the_hidden_states_in_float32(family):
+    model, ids = tiny_model_of(family).base_model, torch.arange(3, 43).view(2, 20)
+    plain = model(input_ids=ids, use_cache=False).last_hidden_state
+    optimize_for_inference(model)
+    torch.testing.assert_close(model(input_ids=ids, use_cache=False).last_hidden_state, plain)
+
+
+def test_float32_is_not_packed():
     model = tiny_model_of("llama")
     optimize_for_inference(model)
     assert not is_packed(model)
