@@ -332,9 +332,11 @@ def _working(quiet: bool) -> Iterator[Console]:
     from rayflow.core.registry import look_in_current_folder
     from rayflow.redaction import redacted_output
     from rayflow.runtime.hidden_packages import hide_broken_packages
+    from rayflow.runtime.main_memory import request_huge_pages
     from rayflow.runtime.threads import event_loop_hidden
 
     hide_broken_packages()
+    request_huge_pages()
     look_in_current_folder()
     # Plain lines are what every notebook shows and stores. Rich's bars need widgets there, or a cursor that moves,
     # which a notebook's output only claims to have.

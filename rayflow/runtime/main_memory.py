@@ -1,10 +1,11 @@
-"""Main memory: how much is left, and when freed memory and garbage are given back."""
+"""Main memory: how much is left, the size of its pages, and when freed memory and garbage are given back."""
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
 import gc
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 import psutil
 
 _CGROUP = Path("/sys/fs/cgroup")
+_HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 _RARE_THRESHOLD = 200_000
 
 
@@ -26,6 +28,17 @@ def allocatable_bytes() -> int:
         cache = re.findall(r"^(?:in)?active_file (\d+)$", (_CGROUP / "memory.stat").read_text(), re.MULTILINE)
         available = min(available, limit - used + sum(map(int, cache)))
     return available
+
+
+def request_huge_pages() -> None:
+    """Let PyTorch ask for transparent huge pages, where Linux gives them only on request. The user's setting wins.
+
+    Page faults are a large part of loading and saving a model on CPU. PyTorch reads the variable at its first
+    allocation, and child processes inherit it, such as those of a local Ray.
+    """
+    with contextlib.suppress(OSError):
+        if "[madvise]" in _HUGE_PAGES.read_text():
+            os.environ.setdefault("THP_MEM_ALLOC_ENABLE", "1")
 
 
 def release_freed_memory() -> None:

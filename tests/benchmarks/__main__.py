@@ -10,6 +10,7 @@ import os
 import sys
 
 from rayflow.errors import RayflowError
+from rayflow.runtime.main_memory import request_huge_pages
 
 NAMES = (
     "job",
@@ -38,6 +39,7 @@ NAMES = (
 
 def main() -> None:
     """Run one benchmark and print its JSON line."""
+    request_huge_pages()  # for both sides
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks")
     commands = parser.add_subparsers(dest="name", required=True)
     modules = {name: importlib.import_module(f"tests.benchmarks.{name.replace('-', '_')}") for name in NAMES}

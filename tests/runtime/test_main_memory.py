@@ -1,4 +1,5 @@
 import gc
+import os
 from unittest import mock
 
 import pytest
@@ -21,3 +22,24 @@ def test_the_collection_threshold_is_restored_after_an_error():
         assert gc.get_threshold()[0] > 10 * before[0]
         raise KeyError
     assert gc.get_threshold() == before
+
+
+@pytest.mark.parametrize(
+    ("modes", "given", "expected"),
+    [
+        ("always [madvise] never", None, "1"),
+        ("always [madvise] never", "0", "0"),
+        ("[always] madvise never", None, None),
+        ("always madvise [never]", None, None),
+        (None, None, None),
+    ],
+)
+def test_huge_pages_are_requested_only_where_linux_waits_for_that(
+    monkeypatch, tmp_path, modes, given, expected
+):
+    if modes:
+        (tmp_path / "enabled").write_text(modes)
+    monkeypatch.setattr(main_memory, "_HUGE_PAGES", tmp_path / "enabled")
+    with mock.patch.dict(os.environ, {"THP_MEM_ALLOC_ENABLE": given} if given else {}, clear=True):
+        main_memory.request_huge_pages()
+        assert os.environ.get("THP_MEM_ALLOC_ENABLE") == expected
