@@ -83,7 +83,8 @@ def test_the_vocabulary_meets_a_chunk_of_response_positions_at_a_time(shared, mo
     """No [tokens, vocabulary] tensor of the prompt ever exists, nor of all response tokens together."""
     monkeypatch.setattr("rayflow.training.pack.HEAD_TOKENS", 7)
     rng = np.random.default_rng(0)
-    group = rng.integers(3, 120, 30), [rng.integers(3, 120, n) for n in (5, 9, 6)]
+    # With a shorter prompt, the paged KV cache would have as many slots as the vocabulary has tokens.
+    group = rng.integers(3, 120, 40), [rng.integers(3, 120, n) for n in (5, 9, 6)]
     model = tiny("llama")
     vocabulary, size = model.lm_head.weight.shape
     with Shapes() as shapes:
