@@ -6,7 +6,7 @@ from dataclasses import replace
 import torch
 from vllm.v1.sample.sampler import Sampler
 
-from rayflow.models.cpu import launch, logits, paged_attention, rms_norm, swiglu
+from rayflow.models.cpu import launch, linear, logits, paged_attention, rms_norm, swiglu
 from rayflow.models.vllm.cpu_worker import CpuWorker
 
 
@@ -14,7 +14,8 @@ class CountingWorker(CpuWorker):
     def load_model(self, *args, **kwargs):
         super().load_model(*args, **kwargs)
         self.counts, self.draw = Counter(), self.model_runner.sampler.forward
-        logits.launch = paged_attention.launch = rms_norm.launch = swiglu.launch = self.counted_launch
+        for module in (linear, logits, paged_attention, rms_norm, swiglu):
+            module.launch = self.counted_launch
         self.model_runner.sampler.forward = self.compared_draw
 
     def counted_launch(self, function, *arguments):

@@ -9,7 +9,7 @@ import pytest
 from rayflow.engines.base import SamplingOptions
 from rayflow.engines.vllm import VllmEngine
 from rayflow.runtime.native_libs import is_installed
-from tests.models.cpu.marks import needs_x86
+from tests.models.cpu.marks import IS_AVX2, needs_x86
 
 SETTINGS = (
     {},
@@ -43,6 +43,7 @@ async def test_a_mixed_batch_before_and_after_new_weights(tiny_model, forward_lo
             assert await engine.load_model(model)
             await asyncio.gather(*map(check, SETTINGS))
             (counts,) = await engine._engine.collective_rpc("take_counts")
+            assert bool(counts.pop("_linear", 0)) == IS_AVX2
             assert set(counts) == {"_attention", "_keep_top_k", "_logsumexp", "_rms_norm", "_swiglu"}
     finally:
         engine.close()

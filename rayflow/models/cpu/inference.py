@@ -1,6 +1,6 @@
-"""A transformers model for inference on CPUs: fused RMSNorm and SwiGLU, and weights in oneDNN's blocked layout.
+"""A transformers model for inference on CPUs: fused RMSNorm and SwiGLU, and packed weights.
 
-`torch.nn.Linear` converts its weight to that layout at every call, which takes a tenth of a product in bfloat16.
+`torch.nn.Linear` packs its weight at every call, which takes a tenth of a product.
 """
 
 from __future__ import annotations
@@ -11,21 +11,26 @@ from typing import Any
 import torch
 from torch import nn
 
-from rayflow.models.cpu import rms_norm, swiglu
+from rayflow.models.cpu import linear, rms_norm, swiglu
 from rayflow.models.llama_modules import is_rms_norm, is_swiglu
 from rayflow.runtime.hardware import processor_has
 
 
 class PackedLinear(nn.Module):
-    """Computes what `linear` does, without gradients."""
+    """Computes what `layer` does, without gradients: in oneDNN, or in rayflow's kernel if that supports it."""
 
-    def __init__(self, linear: nn.Linear) -> None:
+    def __init__(self, layer: nn.Linear) -> None:
         super().__init__()
-        self._weight = torch.ops.mkldnn._reorder_linear_weight(linear.weight.detach())
-        self.bias = linear.bias
+        pack = (
+            linear.PackedWeight if linear.supports(layer.weight) else torch.ops.mkldnn._reorder_linear_weight
+        )
+        self._weight = pack(layer.weight.detach())
+        self.bias = layer.bias
 
     def forward(self, states: torch.Tensor) -> torch.Tensor:
         """[..., out] from [..., in]."""
+        if isinstance(self._weight, linear.PackedWeight):
+            return self._weight.linear(states, self.bias)
         return torch.ops.mkldnn._linear_pointwise(states, self._weight, self.bias, "none", [], "")
 
 
@@ -53,18 +58,20 @@ def _mlp(module: Any, x: torch.Tensor) -> torch.Tensor:
 
 
 def _pack_weights(model: nn.Module) -> None:
-    """Replace the attention and MLP projections that are in bfloat16 on a CPU."""
-    if not (torch.backends.mkldnn.is_available() and processor_has(torch.bfloat16)):
-        return
+    """Replace the attention and MLP projections."""
     # The list has no leaves, so that each original weight is freed when its layer is replaced.
     for parent in [module for module in model.modules() if any(module.children())]:
         for name, child in list(parent.named_children()):
-            if _is_projection(name, child):
+            if _is_projection(name, child) and _gains_by_packing(child.weight):
                 setattr(parent, name, PackedLinear(child))
 
 
 def _is_projection(name: str, module: nn.Module) -> bool:
     """Routers and adapters are left out by their names: their parents read the weights themselves."""
-    if type(module) is not nn.Linear or not name.endswith("_proj") or "forward" in vars(module):
-        return False
-    return module.weight.device.type == "cpu" and module.weight.dtype == torch.bfloat16
+    return type(module) is nn.Linear and name.endswith("_proj") and "forward" not in vars(module)
+
+
+def _gains_by_packing(weight: Any) -> bool:
+    if weight.is_cpu and weight.dtype == torch.bfloat16:
+        return torch.backends.mkldnn.is_available() and processor_has(torch.bfloat16)
+    return linear.supports(weight)

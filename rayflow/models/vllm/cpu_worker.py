@@ -1,4 +1,4 @@
-"""vLLM's CPU worker with faster attention, sampling, RMSNorm and SwiGLU for large batches (see `models.cpu`).
+"""vLLM's CPU worker with faster linear layers, attention, sampling, RMSNorm and SwiGLU (see `models.cpu`).
 
 The hooks and the cache's layout are not public in vLLM, whose version is pinned.
 tests/engines/test_vllm_cpu_worker.py fails if they change.
@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 import torch
+from vllm.model_executor.layers import utils as layer_utils
 from vllm.model_executor.layers.activation import SiluAndMul
 from vllm.model_executor.layers.layernorm import RMSNorm
 from vllm.v1.attention.backend import AttentionType
@@ -18,17 +19,21 @@ from vllm.v1.attention.backends.cpu_attn import CPUAttentionBackendImpl
 from vllm.v1.sample.sampler import Sampler
 from vllm.v1.worker.cpu_worker import CPUWorker
 
-from rayflow.models.cpu import paged_attention, rms_norm, swiglu
+from rayflow.models.cpu import linear, paged_attention, rms_norm, swiglu
 from rayflow.models.vllm.cpu_sampler import CpuSampler
 
 MIN_SEQUENCES = 16
 """In a smaller batch, vLLM's attention is as fast: it starts sooner, and splits a sequence between threads."""
+_dispatch_gemm = layer_utils.dispatch_cpu_unquantized_gemm
 
 
 class CpuWorker(CPUWorker):
     """For `worker_cls`."""
 
     def load_model(self, *args: Any, **kwargs: Any) -> None:
+        if self.model_config.enforce_eager:
+            # vLLM frees each weight when it has packed it, so `use_kernels` would come too late.
+            layer_utils.dispatch_cpu_unquantized_gemm = _pack_weight
         super().load_model(*args, **kwargs)
         self.use_kernels()
 
@@ -44,6 +49,16 @@ class CpuWorker(CPUWorker):
                 module.forward = partial(_add_and_normalize, module)
             elif type(module) is SiluAndMul and self.model_config.enforce_eager:
                 module.forward = _silu_and_mul
+
+
+def _pack_weight(layer: Any, remove_weight: bool) -> None:
+    if not linear.supports(layer.weight):
+        _dispatch_gemm(layer, remove_weight)
+        return
+    packed = linear.PackedWeight(layer.weight)
+    layer.cpu_linear = lambda x, weight, bias: packed.linear(x, bias)
+    if remove_weight:
+        layer.weight = torch.nn.Parameter(layer.weight.new_empty(0), requires_grad=False)
 
 
 def _is_plain_attention(impl: Any) -> bool:

@@ -4,6 +4,7 @@ import torch
 from rayflow.models.cpu.inference import PackedLinear, optimize_for_inference
 from rayflow.models.prefix_sharing import SHARED_FAMILIES
 from rayflow.runtime.hardware import processor_has
+from tests.models.cpu.marks import IS_AVX2
 from tests.training.helpers import tiny_model_of
 
 
@@ -33,7 +34,7 @@ def test_the_kernels_keep_the_hidden_states_in_float32(family):
     torch.testing.assert_close(model(input_ids=ids, use_cache=False).last_hidden_state, plain)
 
 
-def test_float32_is_not_packed():
+def test_float32_is_packed_only_with_avx2():
     model = tiny_model_of("llama")
     optimize_for_inference(model)
-    assert not is_packed(model)
+    assert is_packed(model) == IS_AVX2
