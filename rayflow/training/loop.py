@@ -144,7 +144,7 @@ def try_to_save(job: TrainJob, backend: Backend, probe: Probe) -> None:
     """Save and read back the model before the first step: what cannot be saved, or finds no room, is not trained."""
     folder = job.model_dir.with_name("first-model")
     try:
-        backend.save_model(folder, job.model_path, replace(probe, keep_rejected=False))
+        backend.save_model(folder, job.model_path, replace(probe, keep_rejected=False, keep_weights=False))
     except SavedModelError as error:
         raise SavedModelError(
             f"{error} Nothing was trained. Check that transformers can save this model and load it again, or start "

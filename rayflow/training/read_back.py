@@ -60,6 +60,7 @@ class Probe:
         compare_outputs: False where the trainer computes with a base model in 4 bits, which users do not load.
         keep_rejected: keep a model that fails the check, at `rejected_path`.
         progress_path: a file that grows with each phase of saving, for the stall watch.
+        keep_weights: False drops the weights once they are checked, so that they are not hashed, synced or uploaded.
     """
 
     groups: tuple[Branches, ...]
@@ -67,6 +68,7 @@ class Probe:
     compare_outputs: bool = True
     keep_rejected: bool = False
     progress_path: Place | None = None
+    keep_weights: bool = True
 
     def batch(self) -> Batch:
         """The trainer's input."""

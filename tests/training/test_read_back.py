@@ -115,6 +115,18 @@ def test_a_template_that_is_saved_in_another_form_is_the_same_template(
     assert (job.model_dir / "chat_template.jinja").read_text().strip() == "{{ messages }}"
 
 
+def test_only_the_trained_weights_are_hashed(tiny_model, groups, tmp_path, monkeypatch):
+    hashed, write = {}, base.write_checksums
+
+    def recorded(directory):
+        hashed[directory.name] = [path.name for path in directory.glob("*.safetensors")]
+        write(directory)
+
+    monkeypatch.setattr(base, "write_checksums", recorded)
+    run(small_job(tiny_model, groups, tmp_path))
+    assert hashed == {"first-model.partial": [], "model.partial": ["model.safetensors"]}
+
+
 def test_a_failure_after_the_last_step_loses_no_training(
     tiny_model: str, groups: Path, tmp_path: Path
 ) -> None:

@@ -174,6 +174,9 @@ def write_model(
                 copy(partial, rejected_path(folder))
                 raise SavedModelError(f"{error} Its files are kept in {rejected_path(folder)}.") from error
             expected.probe.report_progress()
+            if not expected.probe.keep_weights:
+                for weights in partial.glob("*.safetensors"):
+                    weights.unlink()
         write_checksums(partial)
         # safetensors ignores the umask and lets only the owner read, which locks out a server's account.
         for weights in partial.glob("*.safetensors"):
