@@ -8,7 +8,7 @@ workers that are alive now. For vLLM, whose rate changes with its batch, the tim
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from rayflow.pipeline.worker_activity import PoolActivity
@@ -57,11 +57,12 @@ class RateMeter:
     def __init__(self, sequences: int = 0, max_tokens: int = 0) -> None:
         self._sequences, self._max_tokens = sequences, max_tokens
         self._samples: list[_Sample] = []
-        self._origin = Activity()
+        self._origin, self._is_within_a_row = Activity(), False
 
     def restart(self, pool: PoolActivity) -> None:
-        """Measure the rate from now on: the time so far says nothing about it."""
+        """Measure the rate from the end of the current row on, of which an unknown part is done already."""
         self._samples, self._origin = [], pool.total
+        self._is_within_a_row = pool.total.rows_started > pool.total.rows_finished
 
     def estimate(self, pool: PoolActivity, rows: float, shard_seconds: float, now: float) -> Estimate:
         """Take a measurement.
@@ -73,7 +74,9 @@ class RateMeter:
             now: by a monotonic clock.
         """
         total = pool.total
-        if total.seconds <= self._origin.seconds:
+        if self._is_within_a_row and total.rows_finished > self._origin.rows_finished:
+            self._origin, self._is_within_a_row = replace(total, seconds=total.seconds_at_last_row), False
+        if self._is_within_a_row or total.seconds <= self._origin.seconds:
             return Estimate()
         started = total.rows_started - pool.rows_lost
         by_tokens, is_upper_bound = self._rows_by_tokens(total)

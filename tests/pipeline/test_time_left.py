@@ -135,3 +135,18 @@ def test_sequences_that_another_stage_has_started_still_give_a_time(started) -> 
     )
     said = RateMeter(sequences=1, max_tokens=8).estimate(PoolActivity().with_worker(done), 30, 0, now=1)
     assert said.seconds_left == pytest.approx(9)
+
+
+def test_a_row_that_was_nearly_done_at_a_restart_does_not_count_for_the_rate():
+    """Rows take 10 s. The first had 2 s left when the cores became free."""
+
+    def pool(seconds, rows, at_last_row):
+        total = Activity(
+            rows_started=15, rows_finished=rows, seconds=seconds, seconds_at_last_row=at_last_row
+        )
+        return PoolActivity().with_worker(total)
+
+    meter = RateMeter()
+    meter.restart(pool(200, 0, 0))
+    assert meter.estimate(pool(205, 1, 202), 15, 0, 205).seconds_left is None
+    assert meter.estimate(pool(215, 2, 212), 15, 0, 215).seconds_left == pytest.approx(127)
