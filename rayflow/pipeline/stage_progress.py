@@ -212,7 +212,7 @@ class StageProgress:
         state = "running" if pool.total.rows_started else "starting" if is_next else "pending"
         if count.is_complete:
             state, found = "finished", Estimate()
-        elif is_starved and count.after and not (finished and count.after.done - done <= count.after.abreast):
+        elif is_starved and not self._keeps_up(finished, done):
             found = Estimate()  # it has fallen behind, and its rate shows only when sampling has ended
         elif state == "running" and before is not None and before.state != "finished":
             found = self._behind(found, before)
@@ -230,6 +230,12 @@ class StageProgress:
             is_upper_bound=found.is_upper_bound,
             max_seconds_left=found.max_seconds_left,
         )
+
+    def _keeps_up(self, finished: int, done: int) -> bool:
+        """Whether the rows that wait for it are one wave at most, and few beside those that it has finished."""
+        feeder = self.count.after
+        assert feeder is not None
+        return finished > 0 and feeder.done - done <= min(feeder.abreast, finished)
 
     def _behind(self, own: Estimate, before: StageStatus) -> Estimate:
         """A stage cannot end before the one that feeds it, nor go faster for long."""

@@ -150,3 +150,11 @@ def test_a_row_that_was_nearly_done_at_a_restart_does_not_count_for_the_rate():
     meter.restart(pool(200, 0, 0))
     assert meter.estimate(pool(205, 1, 202), 15, 0, 205).seconds_left is None
     assert meter.estimate(pool(215, 2, 212), 15, 0, 215).seconds_left == pytest.approx(127)
+
+
+def test_a_scorer_that_waits_for_the_cores_shows_no_time_after_one_lucky_row(monkeypatch):
+    """The engine has all rows in flight at once, so their number alone does not show that it is behind."""
+    pools = [waves(in_flight=18, batch=512), scorer(1, is_idle=True)]
+    history, _ = simulate(pools, 18, monkeypatch)
+    behind = [score for sample, score in history if sample.state == "running" and score.done]
+    assert behind and all(score.seconds_left is None for score in behind)
