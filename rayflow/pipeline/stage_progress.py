@@ -232,7 +232,7 @@ class StageProgress:
         )
 
     def _keeps_up(self, finished: int, done: int) -> bool:
-        """Whether the rows that wait for it are one wave at most, and few beside those that it has finished."""
+        """Whether the rows that wait for it are at most one wave, and no more than it has finished."""
         feeder = self.count.after
         assert feeder is not None
         return finished > 0 and feeder.done - done <= min(feeder.abreast, finished)

@@ -1,6 +1,6 @@
 """A transformers model for inference on CPUs: fused RMSNorm and SwiGLU, and packed weights.
 
-`torch.nn.Linear` packs its weight at every call, which takes a tenth of a product.
+`torch.nn.Linear` packs its weight at every call, which takes a tenth of a product in bfloat16.
 """
 
 from __future__ import annotations
