@@ -9,6 +9,7 @@ occurs in none of its texts (`free_pad_id`).
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -161,9 +162,34 @@ class PromptOnce:
         row = forked_row([(shared, [len(s) - shared for s in sequences])], device, memory)
         prompt = [] if memory else sequences[0][:shared]
         ids = torch.tensor([[*prompt, *(token for s in sequences for token in s[shared:])]], device=device)
-        found = self._base(input_ids=ids, position_ids=row.position_ids, use_cache=False, branches=row)
+        with _last_mlp_only_at(self._base, row.ends):
+            found = self._base(input_ids=ids, position_ids=row.position_ids, use_cache=False, branches=row)
         hidden = found.last_hidden_state[0]  # on another device, where the layers are spread
         return hidden[row.ends.to(hidden.device)]
+
+
+@contextmanager
+def _last_mlp_only_at(base: Any, places: torch.Tensor) -> Iterator[None]:
+    """Around a forward pass of which only the hidden states at `places` are read. The others are then wrong.
+
+    No attention follows the last layer's MLP, so no token depends on its output for another. Only a dense MLP is cut.
+    """
+    mlp = getattr(base.layers[-1], "mlp", None)
+    if mlp is None or not hasattr(mlp, "down_proj"):
+        yield
+        return
+    shapes = []
+
+    def select(module: Any, inputs: tuple[torch.Tensor]) -> torch.Tensor:
+        (states,) = inputs
+        shapes.append(states.shape)
+        return states.index_select(1, places.to(states.device))
+
+    def scatter(module: Any, inputs: Any, output: torch.Tensor) -> torch.Tensor:
+        return output.new_zeros(shapes.pop()).index_copy_(1, places.to(output.device), output)
+
+    with mlp.register_forward_pre_hook(select), mlp.register_forward_hook(scatter):
+        yield
 
 
 def row_batches(lengths: Sequence[int], prompt: int, batch_tokens: int) -> Iterator[list[int]]:

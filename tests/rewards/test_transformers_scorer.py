@@ -13,9 +13,9 @@ from rayflow.core.options import build
 from rayflow.core.rows import Prompt
 from rayflow.errors import RewardError
 from rayflow.rewards.classifier import ClassifierReward
-from rayflow.rewards.transformers_scorer import TransformersScorer, free_pad_id, row_batches
+from rayflow.rewards.transformers_scorer import PromptOnce, TransformersScorer, free_pad_id, row_batches
 from tests.conftest import tiny_tokenizer
-from tests.training.helpers import CLASSIFYING, tiny_config
+from tests.training.helpers import CLASSIFYING, tiny_config, tiny_model_of
 
 PLAIN = Prompt(prompt_id="p1", prompt="write a review of a dull sto", messages=(), target=None)
 CHAT = Prompt(
@@ -194,3 +194,19 @@ def test_rows_hold_every_index_once_within_the_budget():
     assert all(sum(lengths[i] for i in row) <= 60 for row in found[1:])
     assert list(row_batches([5, 5], 30, 40)) == [[0, 1]]
     assert list(row_batches([5, 6], 30, 40)) == [[1], [0]]
+
+
+def test_the_last_mlp_computes_one_token_of_each_response():
+    import torch
+
+    model = tiny_model_of("llama")
+    sequences = [[5, 6, 7, *range(10 + i, 12 + 2 * i)] for i in range(4)]
+    with torch.inference_mode():
+        expected = torch.cat([model.model(input_ids=torch.tensor([ids]))[0][:, -1] for ids in sequences])
+    tokens = []
+    for layer in model.model.layers[-2:]:
+        layer.mlp.down_proj.register_forward_pre_hook(lambda _, inputs: tokens.append(inputs[0].shape[1]))
+    reader = PromptOnce(model, 100)
+    for _ in range(2):  # a hook that was left would select twice
+        torch.testing.assert_close(reader.last_states(sequences), expected)
+    assert tokens == [3 + 2 + 3 + 4 + 5, 4] * 2
