@@ -17,6 +17,7 @@ SETTINGS = (
     {"temperature": 0},
     {"top_k": 5, "top_p": 0.8},
     {"top_k": 300, "max_tokens": 4},
+    {"min_p": 0.5},
     {"min_p": 0.1, "min_tokens": 9, "repetition_penalty": 1.3},
 )
 
@@ -43,8 +44,17 @@ async def test_a_mixed_batch_before_and_after_new_weights(tiny_model, forward_lo
         for model in (tiny_model, str(shutil.copytree(tiny_model, tmp_path / "next"))):
             assert await engine.load_model(model)
             await asyncio.gather(*map(check, SETTINGS))
+            for settings in (*SETTINGS, {"top_k": 256, "temperature": 1.3}):  # alone, each takes its own path
+                await check(settings | {"max_tokens": 10})
             (counts,) = await engine._engine.collective_rpc("take_counts")
             assert bool(counts.pop("_linear", 0)) == IS_AVX2
-            assert set(counts) == {"_attention", "_keep_top_k", "_logsumexp", "_rms_norm", "_swiglu"}
+            assert set(counts) == {
+                "_attention",
+                "_keep_top_k",
+                "_logsumexp",
+                "_rms_norm",
+                "_sample_top_k",
+                "_swiglu",
+            }
     finally:
         engine.close()

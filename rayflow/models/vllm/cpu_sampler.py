@@ -6,14 +6,22 @@ from dataclasses import replace
 from typing import Any
 
 import torch
-from vllm.v1.outputs import LogprobsTensors
+from vllm.v1.outputs import LogprobsTensors, SamplerOutput
+from vllm.v1.sample.logits_processor import builtin
 from vllm.v1.sample.sampler import Sampler
 
-from rayflow.models.cpu.logits import MAX_TOP_K, keep_top_k, logsumexp, supports
+from rayflow.models.cpu.logits import MAX_TOP_K, keep_top_k, logsumexp, sample_top_k, supports
+
+_STATES = {
+    builtin.MinPLogitsProcessor: "min_p_count",
+    builtin.LogitBiasLogitsProcessor: "biases",
+    builtin.MinTokensLogitsProcessor: "min_toks",
+}
+"""The attribute of each logits processor that is empty while no request uses it."""
 
 
 class CpuSampler(Sampler):
-    """Penalties, temperature, top-p and the random draw remain vLLM's."""
+    """Draws with only a temperature and top-k in one kernel. Penalties, top-p and their draws remain vLLM's."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -25,12 +33,41 @@ class CpuSampler(Sampler):
         if kwargs or self.logprobs_mode != "raw_logprobs" or not wants_drawn_only or not supports(logits):
             return super().forward(logits, sampling_metadata, **kwargs)
         normalizer = logsumexp(logits)[:, None]
-        processed = logits.to(torch.float32, copy=True)  # vLLM changes them in place
-        output = super().forward(processed, replace(sampling_metadata, max_num_logprobs=None))
+        if _is_top_k_only(sampling_metadata) and not self.use_fp64_gumbel:
+            output = _sample(logits, sampling_metadata)
+        else:
+            processed = logits.to(torch.float32, copy=True)  # vLLM changes them in place
+            output = super().forward(processed, replace(sampling_metadata, max_num_logprobs=None))
         drawn = output.sampled_token_ids
         logprobs = logits.gather(1, drawn.long()) - normalizer
         output.logprobs_tensors = LogprobsTensors(drawn, logprobs, torch.ones(len(drawn), dtype=torch.long))
         return output
+
+
+def _is_top_k_only(batch: Any) -> bool:
+    thinking = batch.thinking_budget_state_holder
+    return (
+        batch.all_random
+        and batch.top_k is not None
+        and bool((batch.top_k <= MAX_TOP_K).all())
+        and batch.top_p is None
+        and batch.no_penalties
+        and batch.allowed_token_ids_mask is None
+        and not batch.bad_words_token_ids
+        and not (thinking is not None and thinking.has_tracked_requests())
+        and all(
+            type(each) in _STATES and not getattr(each, _STATES[type(each)]) for each in batch.logitsprocs.all
+        )
+    )
+
+
+def _sample(logits: torch.Tensor, batch: Any) -> SamplerOutput:
+    """Each generator advances as it does in vLLM, so a request keeps its tokens when its batch changes path."""
+    seeds = torch.randint(2**31, (len(logits),))
+    for row, generator in batch.generators.items():
+        seeds[row] = torch.randint(2**31, (), generator=generator)
+    tokens = sample_top_k(logits.float(), batch.temperature, batch.top_k, seeds)
+    return SamplerOutput(sampled_token_ids=tokens.int()[:, None], logprobs_tensors=None)
 
 
 def _apply_top_k(module: torch.nn.Module, arguments: tuple[Any, ...]) -> tuple[Any, ...]:
