@@ -10,7 +10,7 @@ from rayflow.errors import ConfigError, MissingPackageError, ModelError
 from rayflow.models.device_map import place
 from rayflow.models.loading import classifier_config
 from rayflow.models.resolve import check_model_folder, load_tokenizer, num_positions, read_config
-from rayflow.runtime.hardware import computed_in, torch_dtype
+from rayflow.runtime.hardware import computed_in, keep_freed_memory, torch_dtype
 
 Dtype = Literal["auto", "float32", "bfloat16", "float16"]
 
@@ -59,6 +59,8 @@ def load_weights(load: Callable[[str, Any], Any], path: str, dtype: Dtype, devic
         device = str(place(model))
     else:
         model.to(device)
+    if device == "cpu":
+        keep_freed_memory()
     computed = computed_in(model.eval().dtype, device)
     # Not where nothing changes: rotary frequencies are float32 in a bfloat16 model, and would be rounded too.
     return model if computed == model.dtype else model.to(computed)
