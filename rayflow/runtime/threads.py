@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ctypes
 import threading
 import time
 from collections import deque
@@ -14,6 +15,7 @@ from typing import TypeVar
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
+_PR_SET_TIMERSLACK, _PR_GET_TIMERSLACK = 29, 30
 
 
 def ahead(call: Callable[[Item], Result], items: Iterable[Item], width: int) -> Iterator[Result]:
@@ -76,6 +78,18 @@ def every(
         thread.join()
         if at_end:
             act()
+
+
+@contextmanager
+def timer_slack(seconds: float) -> Iterator[None]:
+    """Let the timeouts of threads that the block starts expire this much later. Does nothing outside Linux."""
+    prctl = getattr(ctypes.CDLL(None), "prctl", lambda *arguments: 0)
+    before = max(0, prctl(_PR_GET_TIMERSLACK, 0, 0, 0, 0))
+    prctl(_PR_SET_TIMERSLACK, ctypes.c_ulong(round(seconds * 1e9)), 0, 0, 0)
+    try:
+        yield
+    finally:
+        prctl(_PR_SET_TIMERSLACK, ctypes.c_ulong(before), 0, 0, 0)
 
 
 @contextmanager

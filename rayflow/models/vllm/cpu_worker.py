@@ -6,6 +6,7 @@ tests/engines/test_vllm_cpu_worker.py fails if they change.
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
@@ -21,14 +22,21 @@ from vllm.v1.worker.cpu_worker import CPUWorker
 
 from rayflow.models.cpu import linear, paged_attention, rms_norm, swiglu
 from rayflow.models.vllm.cpu_sampler import CpuSampler
+from rayflow.runtime.threads import timer_slack
 
 MIN_SEQUENCES = 16
 """In a smaller batch, vLLM's attention is as fast: it starts sooner, and splits a sequence between threads."""
+_GLOO_SLACK_S = 0.1
 _dispatch_gemm = layer_utils.dispatch_cpu_unquantized_gemm
 
 
 class CpuWorker(CPUWorker):
     """For `worker_cls`."""
+
+    def init_device(self) -> None:
+        # Each of vLLM's Gloo groups has a thread that wakes up 100 times a second. In one process none is ever used.
+        with timer_slack(_GLOO_SLACK_S) if self.parallel_config.world_size == 1 else nullcontext():
+            super().init_device()
 
     def load_model(self, *args: Any, **kwargs: Any) -> None:
         if self.model_config.enforce_eager:
