@@ -221,5 +221,20 @@ def keep_freed_memory_in_children() -> None:
         os.environ.update(_ENVIRONMENT)
 
 
+def malloc_tunables() -> dict[str, str]:
+    """The environment of workers that compute on a small machine's CPUs. Empty where the user has tuned glibc.
+
+    They keep freed memory in every thread. A thread's own arena would still unmap each block above 64 MiB.
+    """
+    if _is_tuned() or "MALLOC_ARENA_MAX" in os.environ or not cores_to_share():
+        return {}
+    values = {name.removeprefix("MALLOC_").rstrip("_").lower(): value for name, value in _ENVIRONMENT.items()}
+    values["arena_max"] = "1"
+    if os.environ.get("THP_MEM_ALLOC_ENABLE") == "1":
+        # For the whole heap: PyTorch's request misses small tensors and the ends of large ones.
+        values["hugetlb"] = "1"
+    return {"GLIBC_TUNABLES": ":".join(f"glibc.malloc.{name}={value}" for name, value in values.items())}
+
+
 def _is_tuned() -> bool:
     return any(name in os.environ for name in _ENVIRONMENT) or "GLIBC_TUNABLES" in os.environ

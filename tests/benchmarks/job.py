@@ -35,7 +35,8 @@ from rayflow.models.vllm.settings import prepare_environment, use_all_cores
 from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.reference import PairedTokens
-from rayflow.runtime.hardware import keep_freed_memory
+from rayflow.runtime.hardware import keep_freed_memory, malloc_tunables
+from rayflow.runtime.processes import environment
 from rayflow.storage.artifact import each_shard
 from tests.benchmarks import trl_side
 from tests.benchmarks.fresh import in_fresh_process
@@ -82,7 +83,9 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
                 if side == "rayflow":
                     parts[side] = by_rayflow(folder, f"run-{repeat}", arguments.resident_workers)
                 else:
-                    parts[side] = in_fresh_process("by-hand", "--folder", scratch)["parts"]
+                    # As rayflow's workers are started.
+                    with environment(malloc_tunables() if arguments.device == "cpu" else {}):
+                        parts[side] = in_fresh_process("by-hand", "--folder", scratch)["parts"]
                 seconds[side].append(time.monotonic() - begin)
                 parts[side]["starts and saving"] = seconds[side][-1] - sum(parts[side].values())
                 parts[side] = {name: round(value, 1) for name, value in parts[side].items()}

@@ -241,3 +241,34 @@ def test_blocks_are_not_faulted_in_again(setup):
 def test_what_the_user_has_tuned_stays():
     tuned = {"MALLOC_MMAP_MAX_": "65536", "MALLOC_MMAP_THRESHOLD_": "65536"}
     assert faults(IN_PROCESS, **tuned) > 20
+
+
+_FAULTS_IN_A_THREAD = _FAULTS.replace("\nwork()\n", "\npool.submit(work).result()\n").replace(
+    "range(20): work()", "range(20): pool.submit(work).result()"
+)
+
+
+@pytest.mark.skipif(not sys.platform.startswith("linux"), reason="glibc's allocator")
+def test_a_workers_thread_keeps_large_blocks_too(monkeypatch):
+    monkeypatch.setattr(sys.modules[__name__], "_FAULTS", _FAULTS_IN_A_THREAD)
+    monkeypatch.setattr(hardware, "cores_to_share", lambda: [0, 1])
+    monkeypatch.setattr("os.environ", {})
+    setup = "import concurrent.futures as futures; pool = futures.ThreadPoolExecutor(1)"
+    assert faults(setup, **hardware.malloc_tunables()) < faults(f"{setup}\n{IN_PROCESS}") / 2
+
+
+@pytest.mark.parametrize(
+    ("variables", "num_cores", "expected"),
+    [
+        ({"THP_MEM_ALLOC_ENABLE": "1"}, 2, "huge pages"),
+        ({"THP_MEM_ALLOC_ENABLE": "0"}, 2, "small pages"),
+        ({"GLIBC_TUNABLES": "glibc.malloc.check=3"}, 2, None),
+        ({"MALLOC_ARENA_MAX": "4"}, 2, None),
+        ({}, 0, None),
+    ],
+)
+def test_malloc_is_tuned_on_a_small_machine_unless_the_user_has(monkeypatch, variables, num_cores, expected):
+    monkeypatch.setattr(hardware, "cores_to_share", lambda: list(range(num_cores)))
+    monkeypatch.setattr("os.environ", variables)
+    tunables = hardware.malloc_tunables().get("GLIBC_TUNABLES")
+    assert (tunables and ("huge pages" if "hugetlb=1" in tunables else "small pages")) == expected

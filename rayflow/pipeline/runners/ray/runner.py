@@ -35,6 +35,8 @@ from rayflow.pipeline.runners.ray.monitor import (
 from rayflow.pipeline.runners.ray.stream import StreamOptions, run_stream
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
 from rayflow.pipeline.worker_activity import HEARTBEATS
+from rayflow.runtime.hardware import malloc_tunables
+from rayflow.runtime.processes import environment
 from rayflow.runtime.signals import raise_when_terminated
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.log_file import LogFile
@@ -82,14 +84,16 @@ class RayRunner:
             if not self._elsewhere:
                 make_private_token()
             _wait_for(self._address)
+            has_gpus = any(pool.num_gpus for pool in (self._compute.train, *(stage.pool for stage in stages)))
             try:
-                context = ray.init(
-                    # "local", for with None Ray would join a cluster that someone else runs on this machine.
-                    address=self._address,
-                    log_to_driver=False,
-                    logging_level=logging.ERROR,
-                    **({} if self._elsewhere else {"include_dashboard": False}),
-                )
+                with environment({} if self._elsewhere or has_gpus else malloc_tunables()):
+                    context = ray.init(
+                        # "local", for with None Ray would join a cluster that someone else runs on this machine.
+                        address=self._address,
+                        log_to_driver=False,
+                        logging_level=logging.ERROR,
+                        **({} if self._elsewhere else {"include_dashboard": False}),
+                    )
             except ConnectionError as error:
                 raise StageError(f"No Ray cluster responds at '{self._address}': {error}") from error
             except (RuntimeError, ray.exceptions.RayError) as error:
