@@ -40,6 +40,8 @@ NAMES = (
 def main() -> None:
     """Run one benchmark and print its JSON line."""
     request_huge_pages()  # for both sides
+    # Some benchmarks import the tests' conftest, which would forbid the download of their model.
+    os.environ.setdefault("HF_HUB_OFFLINE", "0")
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks")
     commands = parser.add_subparsers(dest="name", required=True)
     modules = {name: importlib.import_module(f"tests.benchmarks.{name.replace('-', '_')}") for name in NAMES}
