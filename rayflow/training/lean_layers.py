@@ -115,12 +115,18 @@ class _RMSNorm(torch.autograd.Function):
 def _mlp(module: Any, x: torch.Tensor) -> torch.Tensor:
     gate, up = module.gate_proj(x), module.up_proj(x)
     product = _SwiGLU.apply(gate, up)
-    vars(product)[_RECIPE] = _Recipe(product, _gated, gate, up)
+    vars(product)[_RECIPE] = _Recipe(product, _recomputed, gate, up)
     return module.down_proj(product)
 
 
 def _gated(gate: torch.Tensor, up: torch.Tensor) -> torch.Tensor:
     return silu(gate).mul_(up)
+
+
+def _recomputed(gate: torch.Tensor, up: torch.Tensor) -> torch.Tensor:
+    from rayflow.models.cpu import swiglu  # Numba is of no use on GPUs
+
+    return swiglu.swiglu(gate, up) if swiglu.supports(gate, up) else _gated(gate, up)
 
 
 class _SwiGLU(torch.autograd.Function):
@@ -131,6 +137,10 @@ class _SwiGLU(torch.autograd.Function):
 
     @staticmethod
     @torch.autograd.function.once_differentiable
-    def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+    def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor, ...]:
+        from rayflow.models.cpu import swiglu
+
         gate, up = ctx.saved_tensors
+        if swiglu.supports(gate, up):
+            return swiglu.swiglu_backward(gradient, gate, up)
         return torch.ops.aten.silu_backward(gradient * up, gate), _gated(gate, gradient)
