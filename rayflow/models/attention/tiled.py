@@ -5,7 +5,7 @@ query's tiles are merged by their log-sum-exps. Given the merged output and log-
 computes each tile's part of the exact gradient, as in ring attention (arXiv:2310.01889).
 
 The kernel computes in float32. The gradients of a bfloat16 model's large tiles come from `bfloat16_backward`.
-On x86, the forward pass is that of `paged`, which is faster.
+On x86, faster kernels replace it: `paged` in the forward pass, and `cpu.attention_backward` in a float32 backward pass.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import numpy as np
 import torch
 
 from rayflow.models.attention.bfloat16_backward import Operands
@@ -110,6 +111,36 @@ def _flash_forward(
     return result.to(given[0].dtype), lse[0].T
 
 
+def _tile_arrays(row: ForkedRow) -> dict[bool, np.ndarray]:
+    """The causal tiles and the others, as `attention_backward` takes them. The largest come first."""
+    found: dict[bool, list[tuple[int, ...]]] = {}
+    for queries, keys, is_causal in sorted(_whole_tiles(row), key=lambda tile: -tile.size):
+        tile = queries.start, queries.stop - queries.start, keys.start, keys.stop - keys.start
+        found.setdefault(is_causal, []).append(tile)
+    return {is_causal: np.array(tiles, np.int64) for is_causal, tiles in found.items()}
+
+
+def _simd_backward(
+    query: torch.Tensor,
+    key: torch.Tensor,
+    value: torch.Tensor,
+    result: torch.Tensor,
+    lse: torch.Tensor,
+    gradient: torch.Tensor,
+    row: ForkedRow,
+    scale: float,
+) -> tuple[torch.Tensor, ...]:
+    """The gradients of queries, keys and values. `result` and `gradient` are [t, h, d], and `lse` is [h, t]."""
+    from rayflow.models.cpu.attention_backward import Backward, add_gradients
+
+    given = query, key, value, gradient.transpose(0, 1), lse, torch.linalg.vecdot(result, gradient).T
+    of_query, of_both = query.new_zeros(query.shape), key.new_zeros(2, len(query), *key.shape[1:])
+    tensors = Backward._make([*(each.contiguous() for each in given), of_query, *of_both])
+    for is_causal, tiles in row.cached(_tile_arrays).items():
+        add_gradients(tensors, tiles, is_causal, scale)
+    return of_query, *of_both.unflatten(1, (len(key), -1)).sum(2)
+
+
 class _TiledAttention(torch.autograd.Function):
     @staticmethod
     def forward(
@@ -124,7 +155,8 @@ class _TiledAttention(torch.autograd.Function):
         from rayflow.models.cpu import paged_attention
 
         ctx.row, ctx.scale = row, query.shape[-1] ** -0.5 if scale is None else scale
-        forward = paged.forward if paged_attention.supports(query, key, value) else _flash_forward
+        ctx.is_paged = paged_attention.supports(query, key, value)
+        forward = paged.forward if ctx.is_paged else _flash_forward
         result, lse = forward(query, key, value, row, ctx.scale)
         ctx.save_for_backward(query, key, value, result, lse.T[None])
         return result
@@ -134,6 +166,12 @@ class _TiledAttention(torch.autograd.Function):
     def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor | None, ...]:
         kernel = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu_backward
         query, key, value, result, lse = ctx.saved_tensors
+        if ctx.is_paged and query.dtype == torch.float32:
+            return (
+                *_simd_backward(query, key, value, result, lse[0], gradient, ctx.row, ctx.scale),
+                None,
+                None,
+            )
         totals = [torch.zeros_like(each, dtype=torch.float32) for each in (query, key, value)]
         tiles = ctx.row.cached(_tiles)
         if query.dtype == torch.bfloat16 and processor_has(torch.bfloat16):

@@ -34,6 +34,13 @@ subroutine = numba.njit(error_model="numpy", no_cpython_wrapper=True, no_cfunc_w
 """For a function that only kernels call."""
 
 
+@subroutine
+def aligned_zeros(size: int) -> np.ndarray:
+    """Zeros that start at a cache line."""
+    zeros = np.zeros(size + 16, np.float32)
+    return zeros[16 - np.int64(zeros.ctypes.data) % 64 // 4 :]
+
+
 def can_launch(*tensors: torch.Tensor) -> bool:
     """Whether kernels can compute with these tensors."""
     dtype = tensors[0].dtype

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 import torch
 
-from rayflow.models.cpu.launch import can_launch, flat, kernel, launch, next_task, subroutine
+from rayflow.models.cpu.launch import aligned_zeros, can_launch, flat, kernel, launch, next_task, subroutine
 from rayflow.models.cpu.simd import (
     LANES,
     broadcast,
@@ -127,13 +127,6 @@ def _softmax(scores: np.ndarray, start: int, size: int, first: int, end: int) ->
     return maximum, reduce_sum(total)
 
 
-@subroutine
-def _buffer(size: int) -> np.ndarray:
-    """Zeros that start at a cache line."""
-    zeros = np.zeros(size + 16, np.float32)
-    return zeros[16 - np.int64(zeros.ctypes.data) % 64 // 4 :]
-
-
 @kernel
 def _attention(
     counter: np.ndarray,
@@ -153,10 +146,10 @@ def _attention(
     # `_softmax` masks up to a vector past a row's end. An odd number of cache lines spreads the rows over the cache.
     span = (longest // BLOCK + 2) * BLOCK + 16
     queries, sums, scores, totals = (
-        _buffer(_TILE * width),
-        _buffer(_TILE * width),
-        _buffer(_TILE * span),
-        _buffer(_TILE),
+        aligned_zeros(_TILE * width),
+        aligned_zeros(_TILE * width),
+        aligned_zeros(_TILE * span),
+        aligned_zeros(_TILE),
     )
     offsets = np.zeros(
         2 * span // BLOCK + _AHEAD, np.int64
