@@ -156,7 +156,14 @@ class Activations:
         )
 
     def per_layer(
-        self, tokens: int, longest: int, copies: int, shared: bool, is_float32: bool, is_fused: bool
+        self,
+        tokens: int,
+        longest: int,
+        copies: int,
+        shared: bool,
+        is_float32: bool,
+        is_fused: bool,
+        on_cpu: bool,
     ) -> tuple[float, float]:
         """Bytes that one attention layer and one recurrent layer save in a pass.
 
@@ -167,11 +174,11 @@ class Activations:
             shared: whether prefix sharing is used.
             is_float32: whether the model computes in float32 instead of bfloat16.
             is_fused: whether flash-linear-attention is installed.
+            on_cpu: whether a CPU computes, whose attention takes any dtype but no sliding window.
         """
         token = self.attention + self.score * longest
-        if shared and (
-            is_float32 or self.needs_masks
-        ):  # `attention.masked` pads, and saves a mask for each block
+        is_masked = 0 < self.window < longest if on_cpu else is_float32 or self.needs_masks
+        if shared and is_masked:  # `attention.masked` pads, and saves a mask for each block
             token += 2 * self.heads_per_key * longest + self.key * (1 + self.heads_per_key)
         elif not shared and (is_float32 or self.needs_masks or 0 < self.window <= longest):
             token += (

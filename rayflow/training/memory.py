@@ -205,7 +205,7 @@ def activation_bytes(size: ModelSize, options: TrainOptions, sizes: PassSizes = 
     budget, saved = options.micro_batch_tokens, size.activations
     tokens, is_float32 = sizes.pass_tokens(budget), options.precision == "float32"
     attention, recurrent = saved.per_layer(
-        tokens, sizes.longest, sizes.prompt_copies(budget), sizes.shared, is_float32, has_fla()
+        tokens, sizes.longest, sizes.prompt_copies(budget), sizes.shared, is_float32, has_fla(), sizes.on_cpu
     )
     per_token = (2 if is_float32 else 1) * tokens
     adapter = per_token * _adapter_bytes(size, options.adapter) if options.adapter else 0.0

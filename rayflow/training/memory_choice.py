@@ -90,7 +90,7 @@ def _tokens_on_cpus(job: TrainJob, num_workers: int) -> int:
     default = options.micro_batch_tokens
     if not (lengths.num_responses * (lengths.prompt + lengths.response_max) > default).any():
         return default
-    sizes = pass_sizes(job, num_workers)
+    sizes = replace(pass_sizes(job, num_workers), on_cpu=True)
     if (
         sizes.unsplit <= default
         or not Path("/proc/meminfo").exists()

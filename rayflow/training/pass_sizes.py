@@ -30,6 +30,7 @@ class PassSizes:
             prompt's keys and values for each response.
         sample: some groups, each as its `shares.components`.
         step_copies: the most copied prompt tokens that a worker gets in one optimizer step.
+        on_cpu: whether the passes run on a CPU.
     """
 
     longest: int = 0
@@ -38,6 +39,7 @@ class PassSizes:
     densest: tuple[Lengths, ...] = ()
     sample: tuple[tuple[Share, ...], ...] = ()
     step_copies: float = math.inf
+    on_cpu: bool = False
 
     @classmethod
     def measured(

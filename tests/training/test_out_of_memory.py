@@ -282,3 +282,9 @@ def test_on_cpus_a_pass_grows_to_hold_a_pair_if_memory_allows(job_of_8b, monkeyp
     assert choose(job_of_8b(100, 3000), 1, None).micro_batch_tokens == expected
     assert choose(job_of_8b(100, 300), 1, None).micro_batch_tokens == 2048
     assert choose(job_of_8b(100, 3000, micro_batch_tokens=512), 1, None).micro_batch_tokens == 512
+
+
+def test_on_cpus_float32_needs_no_room_for_attention_masks(job_of_8b, monkeypatch):
+    """Weights and optimizer take 150 GiB, and this pair's activations 76. A GPU's masks would add 17."""
+    monkeypatch.setattr(memory_choice, "memory_bytes", lambda: (480 * GIB, 0))
+    assert choose(job_of_8b(100, 3000, precision="float32"), 1, None).micro_batch_tokens == 6100
