@@ -16,6 +16,7 @@ from torch.utils.checkpoint import checkpoint
 KEPT_BYTES = 2**30
 """Of logits that a pass on a CPU keeps for its backward pass; those of further chunks are recomputed."""
 _CACHED_LOGITS = 2**20
+_SLICE = 1024
 
 
 @dataclass(frozen=True)
@@ -117,12 +118,22 @@ def _chunk(
     states: torch.Tensor, weight: torch.Tensor, ids: torch.Tensor, scaling: _Scaling, with_slopes: bool
 ) -> tuple[torch.Tensor, Any]:
     """Log-probabilities [n] float32, and the derivative of their negatives in the scaled logits [n, vocabulary]."""
-    logits = scaling(states @ weight.T)
+    logits = scaling(_logits(states, weight))
     # On a CPU a few rows at a time stay in the cache, and no float32 copy of the chunk is allocated.
     rows = max(1, _CACHED_LOGITS // len(weight) if logits.device.type == "cpu" else len(logits))
     blocks = zip(logits.split(rows), ids[:, None].split(rows), strict=True)
     values = torch.cat([_block(*block, scaling.cap, with_slopes) for block in blocks])
     return values, logits if with_slopes else None
+
+
+def _logits(states: torch.Tensor, weight: torch.Tensor) -> torch.Tensor:
+    """`states @ weight.T`. MKL is a sixth faster with one slice of the vocabulary at a time."""
+    if not (states.is_cpu and states.dtype == torch.float32 and len(states)):
+        return states @ weight.T
+    logits = states.new_empty(len(states), len(weight))
+    for rows, columns in zip(weight.split(_SLICE), logits.split(_SLICE, dim=1), strict=True):
+        torch.mm(states, rows.T, out=columns)
+    return logits
 
 
 def _block(logits: torch.Tensor, places: torch.Tensor, cap: float | None, with_slopes: bool) -> torch.Tensor:

@@ -18,6 +18,7 @@ FAMILIES = {
 @pytest.mark.parametrize("family", FAMILIES)
 def test_values_and_gradients_with_one_call_of_the_head(family, recomputed, monkeypatch):
     model, calls = tiny_model_of(family, **FAMILIES[family]), []
+    monkeypatch.setattr("rayflow.training.heads._SLICE", 48)
     if recomputed == "some":
         monkeypatch.setattr("rayflow.training.heads.KEPT_BYTES", 10 * model.config.vocab_size)
     if recomputed == "all":
