@@ -39,6 +39,8 @@ if TYPE_CHECKING:
 
 _LARGER_GPU = 1.1
 """With this much more free memory, an earlier out-of-memory error no longer limits the settings."""
+_GROUP_SLACK = 1.25
+"""On CPUs a pass grows by up to this factor if no group is split then. Each part would compute the prompt again."""
 
 
 def pass_sizes(job: TrainJob, num_workers: int) -> PassSizes:
@@ -85,23 +87,21 @@ def choose(
 
 
 def _tokens_on_cpus(job: TrainJob, num_workers: int) -> int:
-    """The default; or more, where that saves splitting pairs and all workers fit into half of the main memory."""
+    """The default; or more, where that saves splitting and all workers fit into half of the main memory."""
     options, lengths = job.options, GroupFile(job.groups_path).lengths()
     default = options.micro_batch_tokens
     if not (lengths.num_responses * (lengths.prompt + lengths.response_max) > default).any():
         return default
     sizes = replace(pass_sizes(job, num_workers), on_cpu=True)
-    if (
-        sizes.unsplit <= default
-        or not Path("/proc/meminfo").exists()
-        or not (size := model_size(job.model_path))
-    ):
+    whole = int((lengths.prompt + lengths.response_total).max())
+    wanted = max(sizes.unsplit, whole if sizes.shared and whole <= _GROUP_SLACK * default else 0)
+    if wanted <= default or not Path("/proc/meminfo").exists() or not (size := model_size(job.model_path)):
         return default
     if not processor_has(torch_dtype(options.precision)):
         options = options.model_copy(update={"precision": "float32"})
     # The total, not the free memory: a resumed run then makes the same passes.
     fitting = most_tokens(size, options, num_workers, memory_bytes()[0] / 2 / num_workers, sizes)
-    return max(default, min(fitting, sizes.unsplit))
+    return max(default, min(fitting, wanted))
 
 
 def _limited(found: MemorySettings, job: TrainJob, stages: Collection[int]) -> MemorySettings:

@@ -102,7 +102,7 @@ class TrainOptions(Options):
         micro_batch_tokens: the most tokens in one forward pass on one worker, padding included. It affects memory and
             speed, but not the result. A longer group is split between its pairs. Under a loss that needs the complete
             group, the parts take an extra forward pass. "auto": chosen when training starts; on CPUs 2048, or more if
-            pairs are longer and memory allows.
+            that saves splitting and memory allows.
         gradient_checkpointing: recompute activations in the backward pass, which saves memory and takes a third more
             time. "auto": off on CPUs; on GPUs chosen when training starts.
         share_prompt: prefix sharing, which computes each prompt once for all of its responses. "auto": on if the model

@@ -280,8 +280,16 @@ def test_on_cpus_a_pass_grows_to_hold_a_pair_if_memory_allows(job_of_8b, monkeyp
     monkeypatch.setattr(memory_choice, "memory_bytes", lambda: (gib * GIB, 0))
     monkeypatch.setattr(memory_choice, "processor_has", lambda dtype: True)
     assert choose(job_of_8b(100, 3000), 1, None).micro_batch_tokens == expected
-    assert choose(job_of_8b(100, 300), 1, None).micro_batch_tokens == 2048
+    assert choose(job_of_8b(100, 400), 1, None).micro_batch_tokens == 2048
     assert choose(job_of_8b(100, 3000, micro_batch_tokens=512), 1, None).micro_batch_tokens == 512
+
+
+@pytest.mark.parametrize(
+    ("gib", "prompt", "expected"), [(2048, 300, 2348), (2048, 600, 2048), (64, 300, 2048)]
+)
+def test_on_cpus_a_pass_grows_a_little_to_hold_a_group(job_of_8b, monkeypatch, gib, prompt, expected):
+    monkeypatch.setattr(memory_choice, "memory_bytes", lambda: (gib * GIB, 0))
+    assert choose(job_of_8b(prompt, 256), 1, None).micro_batch_tokens == expected
 
 
 def test_on_cpus_float32_needs_no_room_for_attention_masks(job_of_8b, monkeypatch):
