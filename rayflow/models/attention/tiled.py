@@ -167,11 +167,8 @@ class _TiledAttention(torch.autograd.Function):
         kernel = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu_backward
         query, key, value, result, lse = ctx.saved_tensors
         if ctx.is_paged and query.dtype == torch.float32:
-            return (
-                *_simd_backward(query, key, value, result, lse[0], gradient, ctx.row, ctx.scale),
-                None,
-                None,
-            )
+            found = _simd_backward(query, key, value, result, lse[0], gradient, ctx.row, ctx.scale)
+            return (*found, None, None)
         totals = [torch.zeros_like(each, dtype=torch.float32) for each in (query, key, value)]
         tiles = ctx.row.cached(_tiles)
         if query.dtype == torch.bfloat16 and processor_has(torch.bfloat16):
