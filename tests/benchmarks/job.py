@@ -56,6 +56,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--prompts-per-step", type=int, default=4)
     parser.add_argument("--padded-batch", type=int, default=16, help="texts that the script scores at once")
     parser.add_argument("--trl-batch", type=int, default=4, help="pairs that TRL trains on at once")
+    parser.add_argument("--kv-cache-gib", type=float, help="of both sides; vLLM preempts if it is too small")
     parser.add_argument("--train-workers", type=int, default=1, help="of rayflow")
     parser.add_argument(
         "--resident-workers", choices=("auto", "true", "false"), default="auto", help="rayflow's setting"
@@ -156,6 +157,7 @@ def prepare(arguments: argparse.Namespace, folder: Path) -> None:
             "engine": {
                 "kind": "vllm",
                 "max_model_len": max(512, length + max_tokens + 32),
+                "kv_cache_gib": arguments.kv_cache_gib,
                 **({"gpu_memory_utilization": 0.5} if arguments.device == "cuda" else {}),
             },
             "num_candidates": arguments.num_candidates,
