@@ -17,9 +17,12 @@ class StepCost(NamedTuple):
     prefill: float
 
 
-_CPU_PRIOR = StepCost(20, 1, 0.004, 0.8)
+_CPU_PRIOR = StepCost(20, 1, 0.0025, 0.8)
 _GPU_PRIOR = StepCost(150, 1, 0.001, 0.8)
-"""Relative costs. The CPU's were measured with SmolLM2-135M; the GPU's are a guess for 8B on an H100."""
+"""Relative costs. The CPU's were measured with SmolLM2-135M; the GPU's are a guess for 8B on an H100.
+
+The CPU's `context` lies between that of rayflow's attention kernel and that of vLLM's, which some models keep.
+"""
 _PRIOR_WEIGHT = 0.0003
 """It decides only what the steps leave open: a batch that is always full does not show the cost of a small one."""
 _NOISE_WEIGHT = 0.5
