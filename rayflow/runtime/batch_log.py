@@ -22,6 +22,8 @@ _OBSERVATION_S = 0.5
 """Shorter steps are timed together: a chunked prefill costs time before its request has any output."""
 _LENGTH_BITS = 5
 """Significant bits of a reported length, which bound the size of a heartbeat."""
+_CARRIED = 256
+"""The lengths of earlier rounds count as at most so many responses, so that this round's soon outweigh them."""
 _LOOP_HISTORY = 256
 _LOOP_LEAST = 16
 """A response loops if the last quarter of its latest tokens, and at least so many, occurs earlier among them."""
@@ -43,13 +45,13 @@ class StageLengths(TypedDict):
     Attributes:
         prompt: mean tokens of a sequence's prompt.
         prefill: the same, where a prompt is divided among the sequences that share it.
-        finished: (length, number) of the responses that have ended.
+        finished: (length, number) of the responses that have ended, with those that `BatchLog.reset` has kept.
         looping: the same of the unfinished ones that repeat themselves.
     """
 
     prompt: float
     prefill: float
-    finished: list[tuple[int, int]]
+    finished: list[tuple[int, float]]
     looping: list[tuple[int, int]]
 
 
@@ -91,7 +93,11 @@ class _Totals:
     sequences: int = 0
     prompt: int = 0
     prefill: int = 0
-    finished: Counter[int] = field(default_factory=Counter)
+    finished: dict[int, float] = field(default_factory=lambda: defaultdict(int))
+
+    def carried(self) -> _Totals:
+        weight = _CARRIED / max(_CARRIED, sum(self.finished.values()))
+        return _Totals(finished=defaultdict(int, {length: weight * n for length, n in self.finished.items()}))
 
 
 class BatchLog:
@@ -104,12 +110,13 @@ class BatchLog:
         self._lock = threading.Lock()
         self._sequences: dict[str, _Sequence] = {}
         self._step, self._stamp, self._since = 0, -1.0, clock()
+        self._totals: dict[str, _Totals] = defaultdict(_Totals)
         self.reset()
 
     def reset(self) -> None:
-        """Forget lengths and costs, when the engine gets another model."""
+        """Forget the costs, when the engine gets another model. Each stage keeps its lengths for the next round."""
         with self._lock:
-            self._totals: dict[str, _Totals] = defaultdict(_Totals)
+            self._totals = defaultdict(_Totals, {name: each.carried() for name, each in self._totals.items()})
             self._moments, self._observation, self._seconds = np.zeros((5, 5)), np.zeros(5), 0.0
 
     def add(self, name: str, prompt: int, shares_prompt: bool) -> None:
@@ -192,6 +199,7 @@ class BatchLog:
                         looping=list(looping[name].items()),
                     )
                     for name, each in self._totals.items()
+                    if each.sequences
                 },
                 shards=[(shard.stage, list(lengths.items())) for shard, lengths in shards.items()],
                 moments=self._moments.tolist(),

@@ -2,7 +2,7 @@
 
 Short responses end first, so the finished ones are a biased sample. The Kaplan-Meier estimator also uses the running
 ones, as lengths that are known to be exceeded. Beyond the greatest length so far, responses that loop are expected to
-reach `max_tokens`, and the others to follow a log-logistic tail.
+reach `max_tokens`, and the others to follow the tail that `tail.py` predicts.
 """
 
 from __future__ import annotations
@@ -12,15 +12,17 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from rayflow.pipeline.forecast.tail import predict_tail
+
 Histogram = Sequence[tuple[int, float]]
 """(length, number of responses)."""
 
-_ENOUGH_ENDED = 0.02
+_ENOUGH_ENDED = 0.005
 """From this fraction of ended responses on, the tail is extrapolated."""
 _RECENT = 0.6
-"""The tail is fitted from this fraction of the greatest length on."""
-_SLOPES = (1.0, 4.0)
-"""The range of the tail's shape parameter, which a few responses determine poorly."""
+"""The fraction of responses that loop is taken from those beyond this fraction of the greatest length."""
+_FITTED_POINTS = np.array([0.5, 0.75, 1.0])
+"""The fractions of the greatest length at which the tail's model is compared with the data."""
 _TAIL_POINTS = 48
 _GOLDEN_RATIO = (5**0.5 - 1) / 2
 """Its multiples modulo 1 cover the quantiles evenly, so a forecast has no sampling noise."""
@@ -68,10 +70,11 @@ def fit_lengths(
             sum(n for length, n in each if length > begin) for each in (looping, running)
         )
         endless = unseen * num_looping / max(1, num_running)
-        points = np.array([_survival_at(values, survival, begin), unseen])
-        earlier, odds = np.maximum(1 - points, 1e-9) / np.maximum(points - endless, 1e-9)
-        slope = np.clip(np.log(earlier / odds) / np.log(_RECENT), *_SLOPES)
-        beyond = np.minimum(unseen, endless + (1 - endless) / (1 + odds * (tail / greatest) ** slope))
+        points = greatest * _FITTED_POINTS
+        observed = (_survival_at(values, survival, points) - endless) / (1 - endless)
+        num_begun = numbers[lengths > 0].sum()
+        further = predict_tail(points / max_tokens, observed, num_begun, tail / max_tokens)
+        beyond = endless + (unseen - endless) * further
     beyond[-1] = 0
     return Lengths(np.append(values, tail.round()), np.append(survival, beyond), upper_bound)
 

@@ -43,6 +43,11 @@ class Engine:
         limits = {"max_num_seqs": 256, "cache_tokens": cache_tokens, "is_cpu": is_cpu}
         self.log = BatchLog(limits, self.counters, lambda: self.now)
 
+    def next_round(self):
+        self.now = 0.0
+        self.counters.__init__(lambda: self.now)
+        self.log.reset()
+
     def take(self, queue):
         while queue and sum(1 / each.stage.in_flight for each in (*self.shards, queue[0])) < 1.0001:
             shard = queue.popleft()

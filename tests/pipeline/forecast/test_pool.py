@@ -58,6 +58,31 @@ def test_from_a_tenth_on_the_time_left_is_within_a_third(name, monkeypatch):
                 assert status.seconds_left == pytest.approx(truth, rel=1 / 3, abs=slack), fraction
 
 
+def test_a_later_round_has_a_time_before_any_of_its_responses_has_ended(monkeypatch):
+    engine = Engine()
+
+    def early_readings():
+        (readings,) = run([stage(16, 16, 100, 4096)], [engine], monkeypatch, interval=2)
+        return [(truth, status) for fraction, truth, status in readings if 0.1 <= fraction <= 0.3]
+
+    truth, first = early_readings()[0]
+    assert first.is_upper_bound and first.seconds_left > 10 * truth
+    engine.next_round()
+    later = early_readings()
+    assert len(later) > 10
+    for truth, status in later:
+        assert not status.is_upper_bound and status.seconds_left == pytest.approx(truth, rel=1 / 3)
+
+
+def test_a_round_with_longer_responses_outweighs_the_one_before(monkeypatch):
+    engine = Engine()
+    run([stage(160, 16, 15, 512)], [engine], monkeypatch)
+    engine.next_round()
+    (readings,) = run([stage(160, 16, 45, 512)], [engine], monkeypatch)
+    ratios = [status.seconds_left / truth for fraction, truth, status in readings if 0.2 <= fraction <= 0.8]
+    assert ratios == pytest.approx([1] * len(ratios), abs=1 / 3) and len(ratios) > 10
+
+
 def test_long_responses_that_nothing_announces_are_within_the_range_shown(monkeypatch):
     (readings,) = run([with_stragglers(do_loop=False)], [Engine()], monkeypatch)
     misses = [
