@@ -14,6 +14,7 @@ import shutil
 import time
 import warnings
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Protocol
@@ -153,8 +154,22 @@ def _no_room(error: Exception, folder: Path) -> ArtifactError | None:
 
 def write_checksums(folder: Path, name: str = CHECKSUMS) -> None:
     """Write SHA-256 of every file of `folder` to the file `name` in it: a flipped bit loads silently."""
+    (folder / name).write_text(_checksum_list(folder))
+
+
+@contextmanager
+def checksummed(folder: Path) -> Iterator[None]:
+    """Hash and sync the files while the block reads them. Their checksums are written if it succeeds."""
+    with ThreadPoolExecutor(2, "checksums") as pool:
+        checksums, synced = pool.submit(_checksum_list, folder), pool.submit(sync_tree, folder)
+        yield
+        synced.result()
+        (folder / CHECKSUMS).write_text(checksums.result())
+
+
+def _checksum_list(folder: Path) -> str:
     digests = {path.relative_to(folder).as_posix(): sha256_of(path) for path in _files(folder)}
-    (folder / name).write_text(json.dumps(digests, indent=2) + "\n")
+    return json.dumps(digests, indent=2) + "\n"
 
 
 def is_intact(folder: Path, name: str) -> bool:

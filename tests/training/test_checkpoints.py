@@ -13,6 +13,7 @@ from rayflow.errors import ArtifactError, StageError
 from rayflow.training import checkpoints
 from rayflow.training.checkpoints import (
     FolderStore,
+    checksummed,
     committed_folder,
     refuse_others,
     write_checksums,
@@ -137,3 +138,25 @@ def test_checkpoints_of_another_runner_are_not_passed_over(tmp_path: Path) -> No
     refuse_others(tmp_path, "checkpoint_*", "ray")
     with pytest.raises(StageError, match="started with compute.runner=local"):
         refuse_others(tmp_path, "step-*", "local")
+
+
+def test_checksums_appear_only_after_a_block_that_succeeds(tmp_path):
+    (tmp_path / "weights").write_bytes(b"abc")
+    with pytest.raises(KeyError), checksummed(tmp_path):
+        raise KeyError
+    with checksummed(tmp_path):
+        assert [path.name for path in tmp_path.iterdir()] == ["weights"]
+    (tmp_path / "weights").write_bytes(b"abd")
+    assert wrong_files(tmp_path) == ["weights"]
+
+
+def test_a_failed_sync_beside_the_block_is_raised(tmp_path, monkeypatch):
+    """Linux reports a failed write to one fsync only."""
+
+    def fail(descriptor):
+        raise OSError(errno.EIO, "Input/output error")
+
+    (tmp_path / "weights").write_bytes(b"abc")
+    monkeypatch.setattr(os, "fsync", fail)
+    with pytest.raises(OSError, match="Input/output"), checksummed(tmp_path):
+        pass

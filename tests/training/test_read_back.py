@@ -12,7 +12,7 @@ import pytest
 import torch
 from safetensors.torch import load_file, save_file
 
-from rayflow.training import read_back
+from rayflow.training import checkpoints, read_back
 from rayflow.training.backends import base
 from rayflow.training.backends.deepspeed import DeepSpeedBackend
 from rayflow.training.backends.single import PlainBackend
@@ -116,15 +116,12 @@ def test_a_template_that_is_saved_in_another_form_is_the_same_template(
 
 
 def test_only_the_trained_weights_are_hashed(tiny_model, groups, tmp_path, monkeypatch):
-    hashed, write = {}, base.write_checksums
-
-    def recorded(directory):
-        hashed[directory.name] = [path.name for path in directory.glob("*.safetensors")]
-        write(directory)
-
-    monkeypatch.setattr(base, "write_checksums", recorded)
-    run(small_job(tiny_model, groups, tmp_path))
-    assert hashed == {"first-model.partial": [], "model.partial": ["model.safetensors"]}
+    hashed, sha256_of = [], checkpoints.sha256_of
+    monkeypatch.setattr(checkpoints, "sha256_of", lambda path: hashed.append(path) or sha256_of(path))
+    job = small_job(tiny_model, groups, tmp_path, checkpoint_every_steps=0)
+    run(job)
+    assert [path.parent.name for path in hashed if path.suffix == ".safetensors"] == ["model.partial"]
+    assert not checkpoints.wrong_files(job.model_dir)
 
 
 def test_a_failure_after_the_last_step_loses_no_training(

@@ -19,7 +19,7 @@ from rayflow.models.chat.turn_end import save_stop_tokens
 from rayflow.models.resolve import CHECKSUMS, base_of, file_of
 from rayflow.storage.paths import Place, as_place, copy, delete
 from rayflow.training.adapters import is_adapted
-from rayflow.training.checkpoints import committed_folder, write_checksums
+from rayflow.training.checkpoints import checksummed, committed_folder, write_checksums
 from rayflow.training.legacy_format import add_legacy_config_keys, use_legacy_tokenizer_keys
 from rayflow.training.read_back import Expected, Probe, ReadBack, SavedModelError, rejected_path
 from rayflow.training.saved_weights import complete_adapter, forget_dequantization
@@ -162,26 +162,35 @@ def write_model(
         _write_files(scorer.model, state, tokenizer, partial, source)
         if state is not None:
             state.clear()  # makes room for the model that is read back
-        if read_back is not None and expected is not None:
-            expected.probe.report_progress()
-            if expected.probe.keep_rejected:
-                delete(rejected_path(folder))
-            try:
-                read_back.check(partial, source, tokenizer)
-            except SavedModelError as error:
-                if not expected.probe.keep_rejected:
-                    raise
-                copy(partial, rejected_path(folder))
-                raise SavedModelError(f"{error} Its files are kept in {rejected_path(folder)}.") from error
-            expected.probe.report_progress()
-            if not expected.probe.keep_weights:
-                for weights in partial.glob("*.safetensors"):
-                    weights.unlink()
-        write_checksums(partial)
+        is_trial = expected is not None and not expected.probe.keep_weights
+        with contextlib.nullcontext() if is_trial else checksummed(partial):
+            if read_back is not None and expected is not None:
+                _check_files(read_back, expected.probe, partial, folder, source, tokenizer)
+        if is_trial:
+            for weights in partial.glob("*.safetensors"):
+                weights.unlink()
+            write_checksums(partial)
         # safetensors ignores the umask and lets only the owner read, which locks out a server's account.
         for weights in partial.glob("*.safetensors"):
             with contextlib.suppress(OSError):  # some mounts have no permissions
                 shutil.copymode(partial / CHECKSUMS, weights)
+
+
+def _check_files(
+    read_back: ReadBack, probe: Probe, partial: Path, folder: Place, source: str, tokenizer: Any
+) -> None:
+    """Read back the files in `partial`, which are to become `folder`."""
+    probe.report_progress()
+    if probe.keep_rejected:
+        delete(rejected_path(folder))
+    try:
+        read_back.check(partial, source, tokenizer)
+    except SavedModelError as error:
+        if not probe.keep_rejected:
+            raise
+        copy(partial, rejected_path(folder))
+        raise SavedModelError(f"{error} Its files are kept in {rejected_path(folder)}.") from error
+    probe.report_progress()
 
 
 def _write_files(
