@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -38,6 +39,8 @@ from rayflow.pipeline.stages.reference import PairedTokens
 from rayflow.runtime.hardware import keep_freed_memory, malloc_tunables
 from rayflow.runtime.processes import environment
 from rayflow.storage.artifact import each_shard
+from rayflow.training.dataset import GroupFile
+from rayflow.training.metrics import read_metrics
 from tests.benchmarks import trl_side
 from tests.benchmarks.fresh import in_fresh_process
 from tests.benchmarks.paired import compared
@@ -71,8 +74,6 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     """Seconds of both sides, the ratio by hand / rayflow, and where the time of each goes."""
     if arguments.side:
         return by_hand(arguments)
-    if arguments.num_prompts <= arguments.prompts_per_step:
-        raise SystemExit("Training is timed between steps: --num-prompts must be above --prompts-per-step.")
     seconds: dict[str, list[float]] = {"rayflow": [], "by-hand": []}
     parts: dict[str, dict[str, float]] = {}
     with tempfile.TemporaryDirectory() as scratch:
@@ -181,14 +182,9 @@ def by_rayflow(folder: Path, name: str, resident_workers: str) -> dict[str, floa
     """`rayflow run`, and the seconds in which its stages computed. Scoring counts from the end of sampling on."""
     command = [str(Path(sys.executable).with_name("rayflow")), "run", str(folder / "job.yaml")]
     command += ["--set", f"compute.resident_workers={resident_workers}"]
-    root, steps = folder / name, []
-    with subprocess.Popen([*command, "--set", f"name={name}"], stdout=sys.stderr) as process:
-        while process.poll() is None:
-            done = sum(path.read_text().count("\n") for path in root.glob("*-train/metrics.jsonl"))
-            steps += [time.monotonic()] * (done - len(steps))
-            time.sleep(0.2)
-    if process.returncode:
-        raise SystemExit(f"rayflow failed with exit code {process.returncode}")
+    root = folder / name
+    if code := subprocess.call([*command, "--set", f"name={name}"], stdout=sys.stderr):
+        raise SystemExit(f"rayflow failed with exit code {code}")
     sample, score, select, pair, reference = (
         [json.loads(path.read_text()) for path in root.glob(f"*-{stage}/shards/*.json")]
         for stage in ("sample", "score", "select", "pair", "reference")
@@ -199,9 +195,17 @@ def by_rayflow(folder: Path, name: str, resident_workers: str) -> dict[str, floa
         "score": max(marker["finished"] for marker in score) - sampled,
         "select and pair": sum(marker["seconds"] for marker in select + pair),
         "reference": sum(marker["seconds"] for marker in reference),
-        # Nothing tells when the first step began: it counts as long as the others.
-        "train": float(np.diff(steps).mean()) * len(steps),
+        "train": _training_seconds(root),
     }
+
+
+def _training_seconds(root: Path) -> float:
+    """Of all optimizer steps. As in the script's, the first one includes its allocations."""
+    (directory,) = root.glob("*-train")
+    groups = GroupFile(directory / "groups.arrow")
+    tokens = sum(len(ids) for index in range(len(groups)) for ids in groups[index].response_token_ids)
+    speeds = [step["tokens_per_second"] for step in read_metrics(directory / "metrics.jsonl")]
+    return tokens / statistics.harmonic_mean(speeds)
 
 
 @contextmanager
