@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
+import os
+import sys
 import threading
 import time
 from collections import deque
@@ -16,6 +18,7 @@ from typing import TypeVar
 Item = TypeVar("Item")
 Result = TypeVar("Result")
 _PR_SET_TIMERSLACK, _PR_GET_TIMERSLACK = 29, 30
+_MAX_NICENESS = 19
 
 
 def ahead(call: Callable[[Item], Result], items: Iterable[Item], width: int) -> Iterator[Result]:
@@ -78,6 +81,13 @@ def every(
         thread.join()
         if at_end:
             act()
+
+
+def lower_priority() -> None:
+    """Give the calling thread, and those that it starts, the highest niceness. Only Linux keeps one for each thread."""
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _MAX_NICENESS)
 
 
 @contextmanager

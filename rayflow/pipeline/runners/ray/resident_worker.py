@@ -17,7 +17,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from rayflow.pipeline.runners.ray.environment import work_in
 
@@ -28,7 +28,7 @@ from rayflow.pipeline.runners.ray.checkpoints import PREFIX, ResidentStore
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, heartbeats
 from rayflow.pipeline.runners.ray.monitor import record
 from rayflow.pipeline.runners.ray.stream import leave_cores_to_others, leaves_cores_to_others, log_to
-from rayflow.pipeline.runners.resident import Residents, release_memory
+from rayflow.pipeline.runners.resident import Residents, release_memory, role_of
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.redaction import redact_streams
 from rayflow.runtime.hardware import cores_to_share, gpu_to_itself, hide_gpus
@@ -36,6 +36,7 @@ from rayflow.runtime.hidden_packages import hide_broken_packages
 from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.runtime.processes import environment
 from rayflow.runtime.secrets import unseal
+from rayflow.runtime.threads import lower_priority
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.log_file import LogFile
 from rayflow.storage.notices import publish_notices
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from rayflow.training.job import TrainJob
 
 _COLLECTIVE_TIMEOUT = timedelta(minutes=30)
+_Priority = Literal["normal", "low", "idle"]
 
 
 class ResidentWorker:
@@ -69,14 +71,16 @@ class ResidentWorker:
             hide_gpus()
         self._num_gpus, self._num_threads = num_gpus, int(os.environ.get("OMP_NUM_THREADS") or 1)
         self._residents = Residents()
-        # A thread cannot leave the idle scheduling class again, so work at idle priority has its own.
-        self._threads: dict[bool, ThreadPoolExecutor] = defaultdict(lambda: ThreadPoolExecutor(1, "work"))
+        # A thread cannot raise its priority again, so each priority has its own.
+        self._threads: dict[_Priority, ThreadPoolExecutor] = defaultdict(
+            lambda: ThreadPoolExecutor(1, "work")
+        )
         self._store: Any = None
         self._has_trained = False
 
-    async def _in_thread(self, idle: bool, call: Any, *arguments: Any) -> Any:
+    async def _in_thread(self, priority: _Priority, call: Any, *arguments: Any) -> Any:
         try:
-            return await asyncio.get_running_loop().run_in_executor(self._threads[idle], call, *arguments)
+            return await asyncio.get_running_loop().run_in_executor(self._threads[priority], call, *arguments)
         finally:
             self._log.send()
 
@@ -105,10 +109,16 @@ class ResidentWorker:
         self._idle = stage.actor and leaves_cores_to_others(stage.pool) and not stage.only_waits
         self._takes_all_cores = alone or self._idle
         publish_notices(logs)
-        await self._in_thread(False, self._load)
+        # An engine's start needs all cores for its imports and then only one, so a reward model's load fits in there.
+        # At idle priority it could last until sampling has ended, and would report a broken model only then.
+        loads_last = self._idle and role_of(stage) == "reward" and bool(stage.models)
+        if loads_last:
+            await self._in_thread("low", lower_priority)
+        await self._in_thread("low" if loads_last else "normal", self._load)
         self._loop, self._beating = self._residents.loop(stage), contextlib.ExitStack()
         self._beating.enter_context(heartbeats(channel, interval))
-        self._serving = asyncio.ensure_future(self._in_thread(self._idle, self._loop.run_forever))
+        serving = self._in_thread("idle" if self._idle else "normal", self._loop.run_forever)
+        self._serving = asyncio.ensure_future(serving)
 
     def _load(self) -> None:
         self._use_cores(self._takes_all_cores and not self._idle)
@@ -136,7 +146,7 @@ class ResidentWorker:
         await self._serving
         self._beating.close()
         for worker in self._workers:
-            await self._in_thread(False, self._residents.end, worker)
+            await self._in_thread("normal", self._residents.end, worker)
 
     async def rendezvous(self, world_size: int) -> tuple[str, int]:
         """On rank 0: where the training workers meet."""
@@ -153,9 +163,9 @@ class ResidentWorker:
         variables = {"RANK": rank, "WORLD_SIZE": world_size, "LOCAL_RANK": 0}
         variables |= {"MASTER_ADDR": address[0], "MASTER_PORT": address[1]}  # type: ignore[dict-item]
         with environment(variables):  # an engine that starts later must not inherit them
-            await self._in_thread(False, self._train, job, rank, world_size, address)
+            await self._in_thread("normal", self._train, job, rank, world_size, address)
         # Tensors that DeepSpeed's autograd nodes hold become garbage only when a pass has freed these.
-        await self._in_thread(False, release_memory, 3)
+        await self._in_thread("normal", release_memory, 3)
 
     def _train(self, job: TrainJob, rank: int, world_size: int, address: tuple[str, int]) -> None:
         from torch import distributed

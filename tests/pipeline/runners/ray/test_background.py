@@ -16,6 +16,7 @@ from rayflow.pipeline.runners.ray.stream import (
     leaves_cores_to_others,
 )
 from rayflow.runtime.hardware import compute_on_all_cores
+from rayflow.runtime.threads import lower_priority
 
 
 @pytest.mark.parametrize(
@@ -95,3 +96,15 @@ def test_a_large_machine_and_a_share_of_several_cores_are_left_alone(
     monkeypatch.setattr(torch, "get_num_threads", lambda: threads)
     compute_on_all_cores()
     assert one_thread == told
+
+
+def test_a_lower_priority_holds_for_one_thread_and_those_it_starts() -> None:
+    found: list[int] = []
+
+    def look() -> None:
+        found.append(os.getpriority(os.PRIO_PROCESS, threading.get_native_id()))
+
+    look()
+    in_a_thread(lower_priority, look, lambda: in_a_thread(look))
+    look()
+    assert found == [found[0], 19, 19, found[0]]
