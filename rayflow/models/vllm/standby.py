@@ -6,6 +6,7 @@ vLLM spawns that process only after the parent's imports. Each of the two takes 
 from __future__ import annotations
 
 import contextlib
+import gc
 import importlib
 import os
 import pickle
@@ -74,6 +75,8 @@ def _import_and_wait(receiver: Connection, modules: tuple[str, ...]) -> None:
         with rare_garbage_collection():
             for module in modules:
                 importlib.import_module(module)
+            # Otherwise each full collection during the engine's start walks all modules, for about 2 s in total.
+            gc.freeze()
         with receiver:
             variables, current_process().name, work = receiver.recv()
     except (EOFError, KeyboardInterrupt):  # the parent has ended, or reports the interrupt
