@@ -167,6 +167,8 @@ class TestEngine:
         )
         await asyncio.sleep(0.3)
         for child in psutil.Process().children(recursive=True):
+            if child.status() == psutil.STATUS_ZOMBIE:  # of an earlier test; it has no command line
+                continue
             if "EngineCore" in " ".join(child.cmdline()) or "EngineCore" in child.name():
                 child.kill()
         async with asyncio.timeout(60):
