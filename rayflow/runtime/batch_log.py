@@ -96,6 +96,7 @@ class _Totals:
     finished: dict[int, float] = field(default_factory=lambda: defaultdict(int))
 
     def carried(self) -> _Totals:
+        """The next round's totals, which begin with these lengths."""
         weight = _CARRIED / max(_CARRIED, sum(self.finished.values()))
         return _Totals(finished=defaultdict(int, {length: weight * n for length, n in self.finished.items()}))
 

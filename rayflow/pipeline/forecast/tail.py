@@ -19,7 +19,7 @@ _LOG_PRIOR = (-2.5 * np.log1p(np.log(_MEDIAN / 0.25) ** 2) - 0.5 * (np.log(_SIGM
 _MAX_RESPONSES = 200
 """More responses count as so many: real lengths are not log-normal, and the candidates of a prompt are correlated."""
 _Z = np.linspace(-8, 24, 641)
-_LOG_NORMAL_TAIL = np.log([math.erfc(z / 2**0.5) / 2 for z in _Z])
+_LOG_SURVIVAL = np.log([math.erfc(z / 2**0.5) / 2 for z in _Z])
 """The log of the standard normal's survival function, as a table: NumPy has none."""
 
 
@@ -44,5 +44,5 @@ def predict_tail(
 def _survival(lengths: np.ndarray) -> np.ndarray:
     """[distributions, n] the fraction of responses that are longer than each of `lengths` [n]."""
     ratios = lengths / _MEDIAN
-    body = np.exp(np.interp(np.log(ratios) / _SIGMA, _Z, _LOG_NORMAL_TAIL))
+    body = np.exp(np.interp(np.log(ratios) / _SIGMA, _Z, _LOG_SURVIVAL))
     return body * (1 - _EARLY + _EARLY / (1 + (3 * ratios) ** 1.5))
