@@ -53,8 +53,6 @@ ONLY_IN = {
         "engines/vllm.py",
         "rewards/vllm_scorer.py",
         "models/vllm/cpu_lora.py",
-        "models/vllm/cpu_sampler.py",
-        "models/vllm/cpu_worker.py",
         "models/vllm/executor.py",
         "models/vllm/reload.py",
         "models/vllm/scheduler.py",
@@ -96,11 +94,8 @@ LOADED_LATE = (
         )
     ),
     "rayflow.models.attention.",
-    "rayflow.models.cpu.",
-    "rayflow.models.llama_modules",
+    "rayflow.models.packed_weights",
     "rayflow.models.vllm.cpu_lora",
-    "rayflow.models.vllm.cpu_sampler",
-    "rayflow.models.vllm.cpu_worker",
     "rayflow.models.vllm.executor",
     "rayflow.models.vllm.scheduler",
 )

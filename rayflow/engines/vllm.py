@@ -148,8 +148,6 @@ class VllmEngine:
         self._use_adapter(model)
         if self._lora_arguments and self._is_cpu:
             arguments.setdefault("worker_cls", "rayflow.models.vllm.cpu_lora.LoraWorker")
-        elif self._is_cpu:
-            arguments.setdefault("worker_cls", "rayflow.models.vllm.cpu_worker.CpuWorker")
         if self._is_resident and self._is_cpu:
             arguments.setdefault("worker_extension_cls", reload.WORKER_EXTENSION)
         elif self._is_resident:

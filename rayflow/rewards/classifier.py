@@ -187,10 +187,10 @@ class ClassifierReward:
             return
         model = load_weights(load_sequence_classifier, options.model, options.dtype, options.device)
         shared = why_not_shared(config, max_length) is None
-        if shared and model.device.type == "cpu":  # the families that tests cover
-            from rayflow.models.cpu.inference import optimize_for_inference
+        if shared:  # the families that tests cover
+            from rayflow.models.packed_weights import pack_weights
 
-            optimize_for_inference(model)
+            pack_weights(model)
         self._scorer = TransformersScorer(
             model, self.encoder.tokenizer.pad_token_id, options.batch_tokens, shared
         )

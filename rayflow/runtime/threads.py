@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import os
 import sys
 import threading
@@ -17,7 +16,6 @@ from typing import TypeVar
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
-_PR_SET_TIMERSLACK, _PR_GET_TIMERSLACK = 29, 30
 _MAX_NICENESS = 19
 
 
@@ -88,18 +86,6 @@ def lower_priority() -> None:
     if sys.platform == "linux":
         with contextlib.suppress(OSError):
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _MAX_NICENESS)
-
-
-@contextmanager
-def timer_slack(seconds: float) -> Iterator[None]:
-    """Let the timeouts of threads that the block starts expire this much later. Does nothing outside Linux."""
-    prctl = getattr(ctypes.CDLL(None), "prctl", lambda *arguments: 0)
-    before = max(0, prctl(_PR_GET_TIMERSLACK, 0, 0, 0, 0))
-    prctl(_PR_SET_TIMERSLACK, ctypes.c_ulong(round(seconds * 1e9)), 0, 0, 0)
-    try:
-        yield
-    finally:
-        prctl(_PR_SET_TIMERSLACK, ctypes.c_ulong(before), 0, 0, 0)
 
 
 @contextmanager

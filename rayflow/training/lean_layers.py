@@ -10,14 +10,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
+from types import FunctionType
 from typing import Any
 
 import torch
 from torch import nn
 from torch.nn.functional import silu
-
-from rayflow.models.llama_modules import is_rms_norm, is_swiglu
 
 _RECIPE = "_rayflow_recipe"
 
@@ -40,7 +39,25 @@ def lean_layers(model: Any, device: torch.device) -> Iterator[None]:
 
 
 def _lean_forward(module: nn.Module) -> Callable[..., torch.Tensor] | None:
-    return _norm if is_rms_norm(module) else _mlp if is_swiglu(module) else None
+    from transformers.activations import SiLUActivation
+
+    kind: Any = type(module)
+    lean = None if "forward" in vars(module) else _by_code(kind)
+    return None if lean is _mlp and type(module.act_fn) not in (nn.SiLU, SiLUActivation) else lean
+
+
+@cache
+def _by_code(kind: Any) -> Callable[..., torch.Tensor] | None:
+    """transformers copies these two classes into each family under another name, so their bytecode identifies them."""
+    from transformers.models.llama.modeling_llama import LlamaMLP, LlamaRMSNorm
+
+    def code(each: type[nn.Module]) -> tuple[Any, ...]:
+        found = each.forward.__code__
+        return found.co_code, found.co_names, found.co_consts
+
+    if not isinstance(kind.forward, FunctionType):
+        return None
+    return {code(LlamaRMSNorm): _norm, code(LlamaMLP): _mlp}.get(code(kind))
 
 
 class _Recipe:
@@ -115,18 +132,12 @@ class _RMSNorm(torch.autograd.Function):
 def _mlp(module: Any, x: torch.Tensor) -> torch.Tensor:
     gate, up = module.gate_proj(x), module.up_proj(x)
     product = _SwiGLU.apply(gate, up)
-    vars(product)[_RECIPE] = _Recipe(product, _recomputed, gate, up)
+    vars(product)[_RECIPE] = _Recipe(product, _gated, gate, up)
     return module.down_proj(product)
 
 
 def _gated(gate: torch.Tensor, up: torch.Tensor) -> torch.Tensor:
     return silu(gate).mul_(up)
-
-
-def _recomputed(gate: torch.Tensor, up: torch.Tensor) -> torch.Tensor:
-    from rayflow.models.cpu import swiglu  # Numba is of no use on GPUs
-
-    return swiglu.swiglu(gate, up) if swiglu.supports(gate, up) else _gated(gate, up)
 
 
 class _SwiGLU(torch.autograd.Function):
@@ -137,10 +148,6 @@ class _SwiGLU(torch.autograd.Function):
 
     @staticmethod
     @torch.autograd.function.once_differentiable
-    def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor, ...]:
-        from rayflow.models.cpu import swiglu
-
+    def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         gate, up = ctx.saved_tensors
-        if swiglu.supports(gate, up):
-            return swiglu.swiglu_backward(gradient, gate, up)
         return torch.ops.aten.silu_backward(gradient * up, gate), _gated(gate, gradient)

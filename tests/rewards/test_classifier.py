@@ -211,8 +211,6 @@ def test_batches_hold_every_index_once_within_the_budget():
 
 def test_a_model_that_is_spread_over_gpus_gives_the_same_rewards(pad_is_eos_model, monkeypatch):
     """The parts lie on one device here; what is handed on goes through the same hooks."""
-    # GPUs have no CPU kernels. Here only the modules without hooks would get them, and they round differently.
-    monkeypatch.setattr("rayflow.models.cpu.inference.optimize_for_inference", lambda model: None)
     expected = reward(pad_is_eos_model).score(PLAIN, RESPONSES)
     placed = []
 

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import ctypes
-import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from rayflow.runtime.threads import every, timer_slack
+from rayflow.runtime.threads import every
 
 
 def test_it_is_done_while_the_block_runs_and_once_more_at_its_end() -> None:
@@ -55,16 +52,3 @@ def test_what_takes_long_is_done_more_rarely() -> None:
     with every(0.001, lambda: calls.append(time.sleep(0.02)), "beat", rest=1000):
         time.sleep(0.3)
     assert len(calls) == 1
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="Linux's timer slack")
-def test_only_threads_that_start_in_the_block_keep_the_timer_slack():
-    def nanoseconds():
-        return ctypes.CDLL(None).prctl(30, 0, 0, 0, 0)
-
-    before = nanoseconds()
-    with ThreadPoolExecutor(1) as pool:
-        with timer_slack(0.1):
-            pool.submit(int).result()
-        assert pool.submit(nanoseconds).result() == 100_000_000
-    assert nanoseconds() == before

@@ -5,7 +5,6 @@ query's tiles are merged by their log-sum-exps. Given the merged output and log-
 computes each tile's part of the exact gradient, as in ring attention (arXiv:2310.01889).
 
 The kernel computes in float32. The gradients of a bfloat16 model's large tiles come from `bfloat16_backward`.
-On x86, faster kernels replace it: `paged` in the forward pass, and `cpu.attention_backward` in a float32 backward pass.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from collections.abc import Iterator
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-import numpy as np
 import torch
 
 from rayflow.models.attention.bfloat16_backward import Operands
@@ -88,59 +86,6 @@ def _triangle(start: int, length: int, offset: int) -> Iterator[_Tile]:
     yield _Tile(slice(middle, start + length), slice(offset + start, offset + middle), False)
 
 
-def _flash_forward(
-    query: torch.Tensor, key: torch.Tensor, value: torch.Tensor, row: ForkedRow, scale: float
-) -> tuple[torch.Tensor, torch.Tensor]:
-    """As `paged.forward`, for any processor and head size."""
-    kernel = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu
-    given = query, key, value
-    query, key, value = (each[None].float() for each in given)  # the kernel is slower in bfloat16
-    _, heads, tokens, width = query.shape
-    result = query.new_empty(tokens, heads, width)
-    output, lse = result[None].transpose(1, 2), query.new_empty(1, tokens, heads).transpose(1, 2)
-    for queries, keys, is_causal in row.cached(_tiles):
-        part, part_lse = kernel(
-            query[:, :, queries], key[:, :, keys], value[:, :, keys], 0.0, is_causal, scale=scale
-        )
-        if is_causal:
-            output[:, :, queries], lse[:, :, queries] = part, part_lse
-        else:
-            merged = torch.logaddexp(lse[:, :, queries], part_lse)
-            output[:, :, queries].lerp_(part, (part_lse - merged).exp_()[..., None])
-            lse[:, :, queries] = merged
-    return result.to(given[0].dtype), lse[0].T
-
-
-def _tile_arrays(row: ForkedRow) -> dict[bool, np.ndarray]:
-    """The causal tiles and the others, as `attention_backward` takes them. The largest come first."""
-    found: dict[bool, list[tuple[int, ...]]] = {}
-    for queries, keys, is_causal in sorted(_whole_tiles(row), key=lambda tile: -tile.size):
-        tile = queries.start, queries.stop - queries.start, keys.start, keys.stop - keys.start
-        found.setdefault(is_causal, []).append(tile)
-    return {is_causal: np.array(tiles, np.int64) for is_causal, tiles in found.items()}
-
-
-def _simd_backward(
-    query: torch.Tensor,
-    key: torch.Tensor,
-    value: torch.Tensor,
-    result: torch.Tensor,
-    lse: torch.Tensor,
-    gradient: torch.Tensor,
-    row: ForkedRow,
-    scale: float,
-) -> tuple[torch.Tensor, ...]:
-    """The gradients of queries, keys and values. `result` and `gradient` are [t, h, d], and `lse` is [h, t]."""
-    from rayflow.models.cpu.attention_backward import Backward, add_gradients
-
-    given = query, key, value, gradient.transpose(0, 1), lse, torch.linalg.vecdot(result, gradient).T
-    of_query, of_both = query.new_zeros(query.shape), key.new_zeros(2, len(query), *key.shape[1:])
-    tensors = Backward._make([*(each.contiguous() for each in given), of_query, *of_both])
-    for is_causal, tiles in row.cached(_tile_arrays).items():
-        add_gradients(tensors, tiles, is_causal, scale)
-    return of_query, *of_both.unflatten(1, (len(key), -1)).sum(2)
-
-
 class _TiledAttention(torch.autograd.Function):
     @staticmethod
     def forward(
@@ -151,14 +96,25 @@ class _TiledAttention(torch.autograd.Function):
         row: ForkedRow,
         scale: float | None,
     ) -> torch.Tensor:
-        from rayflow.models.attention import paged  # Numba is of no use on GPUs
-        from rayflow.models.cpu import paged_attention
-
-        ctx.row, ctx.scale = row, query.shape[-1] ** -0.5 if scale is None else scale
-        ctx.is_paged = paged_attention.supports(query, key, value)
-        forward = paged.forward if ctx.is_paged else _flash_forward
-        result, lse = forward(query, key, value, row, ctx.scale)
-        ctx.save_for_backward(query, key, value, result, lse.T[None])
+        kernel = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu
+        given = query, key, value
+        query, key, value = (each[None].float() for each in given)  # the kernel is slower in bfloat16
+        _, heads, tokens, width = query.shape
+        result = query.new_empty(tokens, heads, width)
+        output, lse = result[None].transpose(1, 2), query.new_empty(1, tokens, heads).transpose(1, 2)
+        for queries, keys, is_causal in row.cached(_tiles):
+            part, part_lse = kernel(
+                query[:, :, queries], key[:, :, keys], value[:, :, keys], 0.0, is_causal, scale=scale
+            )
+            if is_causal:
+                output[:, :, queries], lse[:, :, queries] = part, part_lse
+            else:
+                merged = torch.logaddexp(lse[:, :, queries], part_lse)
+                output[:, :, queries].lerp_(part, (part_lse - merged).exp_()[..., None])
+                lse[:, :, queries] = merged
+        result = result.to(given[0].dtype)
+        ctx.save_for_backward(*given, result, lse)
+        ctx.row, ctx.scale = row, width**-0.5 if scale is None else scale
         return result
 
     @staticmethod
@@ -166,9 +122,6 @@ class _TiledAttention(torch.autograd.Function):
     def backward(ctx: Any, gradient: torch.Tensor) -> tuple[torch.Tensor | None, ...]:
         kernel = torch.ops.aten._scaled_dot_product_flash_attention_for_cpu_backward
         query, key, value, result, lse = ctx.saved_tensors
-        if ctx.is_paged and query.dtype == torch.float32:
-            found = _simd_backward(query, key, value, result, lse[0], gradient, ctx.row, ctx.scale)
-            return (*found, None, None)
         totals = [torch.zeros_like(each, dtype=torch.float32) for each in (query, key, value)]
         tiles = ctx.row.cached(_tiles)
         if query.dtype == torch.bfloat16 and processor_has(torch.bfloat16):

@@ -63,7 +63,5 @@ class ModelReplacer:
         config.model_config.model, config.model_config.revision = path, None
         with set_current_vllm_config(config):
             runner.load_model()
-            if hasattr(self, "use_kernels"):  # the user may have chosen another worker than `CpuWorker`
-                self.use_kernels()
         for name, attributes in bound.items():
             vars(layers[name]).update(attributes)

@@ -10,7 +10,6 @@ from torch.nn.functional import scaled_dot_product_attention
 
 from rayflow.models.attention import bfloat16_backward, kernels, masked, tiled, varlen
 from rayflow.models.prefix_sharing import forked_row
-from tests.models.cpu.marks import needs_x86
 
 sizes = st.lists(
     st.tuples(st.integers(0, 20), st.lists(st.integers(1, 20), min_size=1, max_size=4)),
@@ -72,27 +71,6 @@ def test_outputs_and_gradients_are_those_of_the_dense_mask(kernel, window, sizes
         *(torch.autograd.grad(each, states, weights) for each in (found, expected)), strict=True
     ):
         assert torch.allclose(ours, right, atol=1e-4)
-
-
-@needs_x86
-@pytest.mark.parametrize("remembered", [False, True])
-@pytest.mark.parametrize(("width", "factor"), [(32, 1), (96, 5)])
-def test_the_float32_backward_kernel_over_many_blocks(width, factor, remembered, monkeypatch):
-    """A factor of 5 gives hidden keys scores far above a query's log-sum-exp."""
-    sizes = [(101, [200, 1, 49, 96])] + ([] if remembered else [(0, [97]), (5, [7, 48])])
-    monkeypatch.setattr(tiled, "_tiles", None)  # PyTorch's kernel would need them
-    dense, generator = by_hand(sizes, None), torch.Generator().manual_seed(0)
-    states = [
-        (factor * torch.randn(h, len(dense), width, generator=generator)).requires_grad_() for h in (6, 2, 2)
-    ]
-    first = 101 if remembered else 0
-    exact = scaled_dot_product_attention(*(e.double() for e in states), dense, scale=0.3, enable_gqa=True)
-    row = forked_row(sizes, "cpu", {0: states[1:]} if remembered else None)
-    found = tiled.attend(states[0][:, first:], *states[1:], row, 0.3, None)
-    weights = torch.randn(found.shape, generator=generator)
-    outputs = found, exact.transpose(0, 1)[first:].float()
-    for ours, right in zip(*(torch.autograd.grad(each, states, weights) for each in outputs), strict=True):
-        assert (ours - right).abs().max() < 1e-4 * right.abs().max()
 
 
 @pytest.mark.parametrize("large_tile", [1, 600])
