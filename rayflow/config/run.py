@@ -535,11 +535,6 @@ class RunConfig(JobConfig):
         return tuple(source for source in given if source is not None)
 
 
-def learns_from_pairs(loss: KindOptions) -> bool:
-    """Whether the items of a loss are pairs; others learn from the accepted responses, whatever is paired."""
-    return needs(build("loss", loss)).unit == "pairs"
-
-
 def check_engine(key: str, engine: KindOptions, pool_key: str, pool: PoolOptions) -> None:
     """A local engine over several GPUs needs that many in its worker; engines that share one share its memory.
 

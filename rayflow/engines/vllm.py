@@ -39,8 +39,7 @@ from rayflow.models.vllm.settings import (
     threads_beside_scheduler,
 )
 from rayflow.models.vllm.standby import StandbyProcess, standby_engine_core, used_by_vllm
-from rayflow.models.vllm.token_count import count_generated_tokens, engine_limits
-from rayflow.runtime.batch_log import BatchLog
+from rayflow.models.vllm.token_count import count_generated_tokens
 from rayflow.runtime.coroutines import gather_or_cancel
 from rayflow.runtime.hardware import computed_in, torch_dtype
 from rayflow.runtime.main_memory import rare_garbage_collection
@@ -185,8 +184,7 @@ class VllmEngine:
             raise log.explain(path, error, memory) from error
         self._max_model_len = config.model_config.max_model_len  # by now what the engine has found room for
         self._engine.output_processor.tokenizer = self._tokenizer  # it finds the stop strings
-        self._batch_log = BatchLog(engine_limits(config, self._is_cpu))
-        count_generated_tokens(self._engine.output_processor, self._batch_log)
+        count_generated_tokens(self._engine.output_processor)
 
     def _use_adapter(self, model: str) -> None:
         """Send later requests with the adapter `model`, or with none if it is a full model."""
@@ -255,7 +253,6 @@ class VllmEngine:
         if self._adapter is not None:
             await engine.remove_lora(self._adapter.lora_int_id)
         self._path, self._is_asleep = path, False
-        self._batch_log.reset()
         self._use_adapter(model)
         await self._probe_logprobs(
             None

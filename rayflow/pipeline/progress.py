@@ -20,12 +20,10 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn
 
 from rayflow.errors import STORAGE_ERRORS, ArtifactError, RayflowError
-from rayflow.pipeline.forecast.pool import Forecast, forecast
 from rayflow.pipeline.stage_progress import StageCount, StageProgress
 from rayflow.pipeline.status_file import StageStatus, published
 from rayflow.pipeline.worker_activity import HEARTBEATS, PoolActivity
 from rayflow.runtime.activity import COUNTERS, Activity
-from rayflow.runtime.batch_log import BatchState, batch_states
 from rayflow.runtime.threads import every
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json, replacing
@@ -36,10 +34,6 @@ POLL_SECONDS = 0.5
 LINE_SECONDS = 30.0
 FIRST_LINE_SECONDS = 15.0
 """After the start of a step, and again after a stage has begun to work."""
-
-FORECAST_SECONDS = 3.0
-_FORECAST_REST = 100
-"""The pause after a forecast is at least this multiple of its CPU time."""
 
 BEAT_S = 5.0
 """How much of a killed call may be missing."""
@@ -61,8 +55,6 @@ class ProgressMonitor:
         self._earlier = COUNTERS.snapshot()
         HEARTBEATS.clear()
         self._first_line = math.inf
-        self._forecasts: dict[str, Forecast] = {}
-        self._last_forecast = self._next_forecast = clock()
         self._bars = _bars(console)
         self._tasks: list[TaskID] = [
             self._bars.add_task(each.status.name, total=each.count.total, told="") for each in self._stages
@@ -102,16 +94,10 @@ class ProgressMonitor:
                 if not each.count.is_complete:
                     each.count.refresh()
         pools, now = self._pools(), self._clock()
-        engines = [*batch_states(), *HEARTBEATS.batch_states()]
-        cores_are_taken = any(each["limits"]["is_cpu"] for each in engines)
-        if now >= self._next_forecast:
-            self._forecast(pools, engines, now)
         before, is_next = None, True
         for each, task in zip(self._stages, self._tasks, strict=True):
             was_starting = each.status.state == "starting"
-            pool, ahead = pools.get(each.status.name), self._forecasts.get(each.status.name)
-            ahead = ahead and ahead.after(now - self._last_forecast)
-            each.update(pool, before if each.count.after else None, is_next, now, ahead, cores_are_taken)
+            each.update(pools.get(each.status.name), before if each.count.after else None, is_next, now)
             before, is_next = each.status, is_next and each.count.is_complete
             self._bars.update(task, completed=each.status.done, told=each.status.pace())
             if was_starting and each.status.state == "running":
@@ -121,18 +107,6 @@ class ProgressMonitor:
             if now >= self._first_line:  # an earlier line has no rate yet
                 self._first_line = math.inf
             self._print_line()
-
-    def _forecast(self, pools: dict[str, PoolActivity], engines: Sequence[BatchState], now: float) -> None:
-        begin = time.thread_time()
-        # The first stages of a stream and of its guests share their engines.
-        backlogs = [
-            each.backlog(pools.get(each.status.name) or PoolActivity())
-            for each in self._stages
-            if each.count.sequences and each.count.max_tokens and each.count.after is None
-        ]
-        self._forecasts = forecast(backlogs, engines)
-        self._last_forecast = now
-        self._next_forecast = now + max(FORECAST_SECONDS, _FORECAST_REST * (time.thread_time() - begin))
 
     def _pools(self) -> dict[str, PoolActivity]:
         """The activity since this monitor was made, of remote workers or else of this process."""

@@ -7,17 +7,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from rayflow.errors import StageError
-from rayflow.pipeline.forecast.pool import Backlog, Forecast
-from rayflow.pipeline.runners.bundles import bundle_size
 from rayflow.pipeline.stages.base import ShardStage
 from rayflow.pipeline.status_file import StageStatus
 from rayflow.pipeline.time_left import CommitClock, Estimate, RateMeter
 from rayflow.pipeline.worker_activity import PoolActivity
 from rayflow.sources.read import DROPPED
 from rayflow.storage.artifact import PATCH_PREFIX, Artifact, Tally
-
-_WIDE_RANGE = 1.5
-"""From this multiple of the time left on, its upper bound is shown too: the error may exceed a third."""
 
 
 @dataclass
@@ -33,7 +28,6 @@ class StageCount:
         num_shards: 0 where nobody knows.
         sequences, max_tokens: that an engine generates for each row, and the limit of each; 0 without an engine.
         after: the stage before it in its stream.
-        shards_in_flight: that one worker holds at once.
     """
 
     artifact: Artifact
@@ -48,7 +42,6 @@ class StageCount:
     sequences: int = 0
     max_tokens: int = 0
     after: StageCount | None = None
-    shards_in_flight: int = 1
 
     @classmethod
     def of_all(cls, artifact: Artifact) -> StageCount:
@@ -136,9 +129,6 @@ def stream_counts(
         )
         if (used := stage.resources()) is not None:
             count.sequences, count.max_tokens = used.num_generated, used.max_tokens
-        count.shards_in_flight = stage.pool.in_flight * bundle_size(
-            stage, rows / max(1, num_shards), num_shards
-        )
         counts.append(count)
     return counts
 
@@ -156,27 +146,8 @@ class StageProgress:
         self._meter, self._commits = RateMeter(count.sequences, count.max_tokens), CommitClock(count.abreast)
         self._is_counted = False
 
-    def backlog(self, pool: PoolActivity) -> Backlog:
-        """What its engines have not been given yet."""
-        count, total = self.count, pool.total
-        # Greedy decoding and further draws request fewer sequences than the settings say.
-        per_row = (
-            total.sequences_requested / total.rows_started if total.sequences_requested else count.sequences
-        )
-        rows = max(0.0, count.expected - self._before - total.rows_started + pool.rows_lost)
-        shard_rows = count.expected / max(1, count.num_shards)
-        return Backlog(
-            self.status.name, rows * per_row, shard_rows * per_row, count.shards_in_flight, count.max_tokens
-        )
-
     def update(
-        self,
-        pool: PoolActivity | None,
-        before: StageStatus | None,
-        is_next: bool,
-        now: float,
-        ahead: Forecast | None,
-        cores_are_taken: bool,
+        self, pool: PoolActivity | None, before: StageStatus | None, is_next: bool, now: float
     ) -> None:
         """Measure again.
 
@@ -185,8 +156,6 @@ class StageProgress:
             before: the stage before it in its stream.
             is_next: whether all stages of the step before it are complete.
             now: by a monotonic clock.
-            ahead: the forecast of its engines, if there is one.
-            cores_are_taken: an engine computes on CPUs, so a worker with idle priority gets almost no time.
         """
         count = self.count
         if pool is not None and not self._is_counted:  # a commit may be seen before the first heartbeat
@@ -194,26 +163,10 @@ class StageProgress:
         pool = pool or self._commits.activity(count.done - self._before, count.shard_seconds, now)
         finished = pool.total.rows_finished - pool.rows_redone
         done = max(count.done, min(count.total, self._before + finished))
-        if is_starved := cores_are_taken and pool.total.idle_shards and count.after is not None:
-            self._meter.restart(pool)
-        # With idle priority, a shard's time includes its wait for the cores.
-        shard_seconds = 0.0 if pool.total.idle_shards else count.shard_seconds
-        found = self._meter.estimate(pool, count.expected - self._before, shard_seconds, now)
-        if ahead is not None:
-            is_wide = ahead.max_seconds > _WIDE_RANGE * ahead.seconds
-            found = replace(
-                found,
-                seconds_left=ahead.seconds,
-                is_upper_bound=ahead.is_upper_bound,
-                max_seconds_left=ahead.max_seconds if is_wide else None,
-            )
-        elif pool.total.sequences_requested and not pool.total.sequences_finished:
-            found = Estimate()  # the first steps compute prompts, and their token rate says nothing
+        found = self._meter.estimate(pool, count.expected - self._before, count.shard_seconds, now)
         state = "running" if pool.total.rows_started else "starting" if is_next else "pending"
         if count.is_complete:
             state, found = "finished", Estimate()
-        elif is_starved and not self._keeps_up(finished, done):
-            found = Estimate()  # it has fallen behind, and its rate shows only when sampling has ended
         elif state == "running" and before is not None and before.state != "finished":
             found = self._behind(found, before)
         tokens = found.tokens_per_second or found.rate * count.tally.tokens / max(1, count.done)
@@ -228,14 +181,7 @@ class StageProgress:
             tokens_per_second=tokens or None,
             seconds_left=found.seconds_left,
             is_upper_bound=found.is_upper_bound,
-            max_seconds_left=found.max_seconds_left,
         )
-
-    def _keeps_up(self, finished: int, done: int) -> bool:
-        """Whether the rows that wait for it are at most one wave, and no more than it has finished."""
-        feeder = self.count.after
-        assert feeder is not None
-        return finished > 0 and feeder.done - done <= min(feeder.abreast, finished)
 
     def _behind(self, own: Estimate, before: StageStatus) -> Estimate:
         """A stage cannot end before the one that feeds it, nor go faster for long."""
@@ -252,5 +198,4 @@ class StageProgress:
             return own
         rate = before.rate
         tokens = own.tokens_per_second * rate / own.rate if own.rate else 0.0
-        bound = before.max_seconds_left and before.max_seconds_left + count.shard_seconds
-        return Estimate(rate, tokens, fed, before.is_upper_bound, bound)
+        return Estimate(rate, tokens, fed, before.is_upper_bound)

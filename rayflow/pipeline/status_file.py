@@ -38,7 +38,7 @@ class StageStatus:
         seconds_left: until the stage is finished; it includes the wait for the stages before it in its stream.
         is_upper_bound: too few responses have ended to know their length, so the time is that for `max_tokens`.
         seconds: that a finished stage took.
-        max_seconds_left: if the responses that outlast all others reach `max_tokens`; None if that changes little.
+        max_seconds_left: always None; scripts may read this key of `status --json`.
     """
 
     name: str
@@ -67,8 +67,6 @@ class StageStatus:
             parts.append(f"{self.tokens_per_second:,.0f} tokens/s")
         if self.seconds_left:  # 0: the estimate has run out before the longest responses
             parts.append(f"{'at most ' if self.is_upper_bound else ''}{duration(self.seconds_left)} left")
-        if self.seconds_left and self.max_seconds_left:
-            parts.append(f"up to {duration(self.max_seconds_left)}")
         return ", ".join(parts)
 
     def describe(self) -> str:

@@ -10,7 +10,6 @@ from rayflow.pipeline.status_file import StageStatus
 _FINISHED = re.compile(r"✓ (\S+) +(?:([\d,]+) rows)?")
 _RUNNING = re.compile(r"(?:  |; )([\w.-]+) (\d+)/(\d+)( steps)?(?: \(([^)]*)\))?")
 _LOST_NODE = re.compile(r"Warning: (Node \w+ \(.*)")
-_DURATION = r"((?:[\d.]+ (?:h|min|s) ?)+)"
 _SECONDS = {"s": 1, "min": 60, "h": 3600}
 
 
@@ -34,6 +33,8 @@ def read_log(text: str, is_running: bool) -> tuple[list[StageStatus], list[str]]
 
 def _running(found: re.Match[str]) -> StageStatus:
     pace = found[5] or ""
+    left = re.search(r"((?:[\d.]+ (?:h|min|s) )+)left", pace)
+    parts = re.findall(r"([\d.]+) (\w+)", left[1]) if left else []
     return StageStatus(
         found[1],
         "starting" if pace == "starting" else "running",
@@ -42,16 +43,9 @@ def _running(found: re.Match[str]) -> StageStatus:
         "steps" if found[4] else "prompts",
         rate=_rate(pace, "prompts"),
         tokens_per_second=_rate(pace, "tokens"),
-        seconds_left=_seconds(pace, f"{_DURATION}left"),
+        seconds_left=sum(float(amount) * _SECONDS[unit] for amount, unit in parts) if parts else None,
         is_upper_bound="at most" in pace,
-        max_seconds_left=_seconds(pace, f"up to {_DURATION}"),
     )
-
-
-def _seconds(pace: str, pattern: str) -> float | None:
-    found = re.search(pattern, pace)
-    parts = re.findall(r"([\d.]+) (\w+)", found[1]) if found else []
-    return sum(float(amount) * _SECONDS[unit] for amount, unit in parts) if parts else None
 
 
 def _rate(pace: str, unit: str) -> float | None:
@@ -62,6 +56,4 @@ def _rate(pace: str, unit: str) -> float | None:
 def _ended(stage: StageStatus) -> StageStatus:
     if stage.state == "finished":
         return stage
-    return replace(
-        stage, state="unfinished", rate=None, tokens_per_second=None, seconds_left=None, max_seconds_left=None
-    )
+    return replace(stage, state="unfinished", rate=None, tokens_per_second=None, seconds_left=None)

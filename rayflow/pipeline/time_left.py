@@ -3,12 +3,12 @@
 Shards are committed in waves, minutes apart, so they say little about the rate. The estimate therefore counts the
 part of the rows in progress that is done, by their tokens where an engine counts these. It divides by the seconds in
 which workers were busy, which leaves out an engine's start and a wait for the stage before, and multiplies by the
-workers that are alive now. For vLLM, whose rate changes with its batch, the time comes from `forecast`.
+workers that are alive now.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from rayflow.pipeline.worker_activity import PoolActivity
@@ -18,6 +18,10 @@ _ENOUGH_FINISHED = 0.1
 """Finished sequences for each running one, from which on their lengths say something about the others."""
 _GROWTH = 4
 """A running sequence is expected to reach this multiple of its length; fitted to lognormal lengths."""
+_STRAGGLER = 2
+"""Running sequences that have this multiple of the finished ones' mean length may loop until `max_tokens`."""
+_RECENT_S = 20.0
+"""The stragglers' token rate is that of so many seconds: it falls as the batch empties."""
 _WINDOW_S = 120.0
 _WINDOW_SHARDS = 6
 """The rate is that of the recent past, but of at least so many times a shard's duration."""
@@ -28,15 +32,14 @@ class Estimate:
     """How fast a stage goes; rates are 0 and the time is None as long as nothing is known.
 
     Attributes:
-        is_upper_bound: the running responses count as `max_tokens` long. Too few have ended to know their length.
-        max_seconds_left: see `StageStatus`.
+        is_upper_bound: the running responses count as `max_tokens` long. Too few have ended to know their length, or
+            only stragglers are left.
     """
 
     rate: float = 0.0
     tokens_per_second: float = 0.0
     seconds_left: float | None = None
     is_upper_bound: bool = False
-    max_seconds_left: float | None = None
 
 
 class _Sample(NamedTuple):
@@ -57,12 +60,6 @@ class RateMeter:
     def __init__(self, sequences: int = 0, max_tokens: int = 0) -> None:
         self._sequences, self._max_tokens = sequences, max_tokens
         self._samples: list[_Sample] = []
-        self._origin, self._is_within_a_row = Activity(), False
-
-    def restart(self, pool: PoolActivity) -> None:
-        """Measure the rate from the end of the current row on, of which an unknown part is done already."""
-        self._samples, self._origin = [], pool.total
-        self._is_within_a_row = pool.total.rows_started > pool.total.rows_finished
 
     def estimate(self, pool: PoolActivity, rows: float, shard_seconds: float, now: float) -> Estimate:
         """Take a measurement.
@@ -74,13 +71,11 @@ class RateMeter:
             now: by a monotonic clock.
         """
         total = pool.total
-        if self._is_within_a_row and total.rows_finished > self._origin.rows_finished:
-            self._origin, self._is_within_a_row = replace(total, seconds=total.seconds_at_last_row), False
-        if self._is_within_a_row or total.seconds <= self._origin.seconds:
+        if not total.seconds:
             return Estimate()
         started = total.rows_started - pool.rows_lost
         by_tokens, is_upper_bound = self._rows_by_tokens(total)
-        by_rows = self._origin.rows_finished + _rows_by_time(total, self._origin)
+        by_rows = _rows_by_time(total)
         done = min(max(by_tokens, by_rows), started + pool.rows_redone)
         latest = _Sample(now, total.seconds, done, total.tokens)
         earlier = self._window_start(latest, shard_seconds)
@@ -88,10 +83,30 @@ class RateMeter:
         workers = max(1, pool.busy if is_all_started else pool.workers)
         scale = workers / (latest.seconds - earlier.seconds)
         rate, tokens = (done - earlier.rows) * scale, (total.tokens - earlier.tokens) * scale
-        if rate <= 0:
+        if not rate:
             return Estimate(tokens_per_second=tokens)
         left = max(max(0.0, rows + pool.rows_redone - done) / rate, 0.0 if is_all_started else shard_seconds)
+        tail, is_bound = self._tail_seconds(total, latest, workers)
+        if is_all_started and tail > left:
+            return Estimate(rate, tokens, tail, is_bound)
         return Estimate(rate, tokens, left, is_upper_bound and by_tokens >= by_rows)
+
+    def _tail_seconds(self, total: Activity, latest: _Sample, workers: int) -> tuple[float, bool]:
+        """For the running sequences at their recent token rate, and whether that is an upper bound.
+
+        The rate falls as the batch empties, or fills with another stage's requests. 0 while they are still short.
+        """
+        running, so_far = _running(total)
+        if not (running and total.sequences_finished and self._max_tokens):
+            return 0.0, False
+        old = (each for each in reversed(self._samples) if latest.time - each.time >= _RECENT_S)
+        earlier = next((each for each in old if each.tokens < latest.tokens), None)
+        are_stragglers = so_far >= _STRAGGLER * total.finished_tokens / total.sequences_finished
+        if earlier is None or not (are_stragglers or so_far >= self._max_tokens / 2):
+            return 0.0, False
+        seconds_per_token = (latest.seconds - earlier.seconds) / (latest.tokens - earlier.tokens) / workers
+        to_the_limit = running * max(0.0, self._max_tokens - so_far) * seconds_per_token
+        return (to_the_limit, True) if are_stragglers else (to_the_limit / 2, False)
 
     def _rows_by_tokens(self, total: Activity) -> tuple[float, bool]:
         """The rows that the tokens amount to, and whether that is only their least number."""
@@ -109,8 +124,7 @@ class RateMeter:
 
     def _window_start(self, latest: _Sample, shard_seconds: float) -> _Sample:
         """Keep the sample, and return the one from which the rate is measured."""
-        begin = self._samples[0].time if self._samples else latest.time
-        origin = _Sample(begin, self._origin.seconds, self._origin.rows_finished, self._origin.tokens)
+        origin = _Sample(self._samples[0].time if self._samples else latest.time, 0.0, 0.0, 0)
         elapsed = latest.time - origin.time
         if (
             not self._samples or latest.time - self._samples[-1].time > elapsed / 100
@@ -134,10 +148,11 @@ def _running(total: Activity) -> tuple[int, float]:
     return running, max(0, total.tokens - total.finished_tokens) / max(1, running)
 
 
-def _rows_by_time(total: Activity, origin: Activity) -> float:
-    """The rows finished since `origin`, and what their rate has added since the last one."""
-    rows, took = total.rows_finished - origin.rows_finished, total.seconds_at_last_row - origin.seconds
-    return rows * (total.seconds - origin.seconds) / took if took > 0 else rows
+def _rows_by_time(total: Activity) -> float:
+    """The finished rows, and what their rate has added since the last one."""
+    if not total.seconds_at_last_row:
+        return total.rows_finished
+    return total.rows_finished * total.seconds / total.seconds_at_last_row
 
 
 class CommitClock:

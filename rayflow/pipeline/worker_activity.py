@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from rayflow.runtime.activity import Activity
-from rayflow.runtime.batch_log import BatchState
 
 
 @dataclass(frozen=True)
@@ -19,14 +18,12 @@ class Heartbeat:
         number: grows with every heartbeat.
         interval: seconds until the next one.
         io_bytes: that a training worker has read and written in bulk.
-        engines: those that work on a shard.
     """
 
     stages: Mapping[str, Activity]
     number: int = 0
     interval: float = 1.0
     io_bytes: int = 0
-    engines: Sequence[BatchState] = ()
 
 
 @dataclass(frozen=True)
@@ -77,20 +74,12 @@ class Heartbeats:
 
     def pools(self) -> dict[str, PoolActivity]:
         """The totals by stage."""
-        found = dict[str, PoolActivity]()
+        now, found = self._clock(), dict[str, PoolActivity]()
         for beat, seen in list(self._latest.values()):
-            is_alive = self._is_alive(beat, seen)
+            is_alive = now - seen < 3 * beat.interval + _SLACK_S
             for name, activity in beat.stages.items():
                 found[name] = (found.get(name) or PoolActivity()).with_worker(activity, is_alive)
         return found
-
-    def batch_states(self) -> list[BatchState]:
-        """Of the engines in the workers that are alive."""
-        beats = (beat for beat, seen in list(self._latest.values()) if self._is_alive(beat, seen))
-        return [engine for beat in beats for engine in beat.engines]
-
-    def _is_alive(self, beat: Heartbeat, seen: float) -> bool:
-        return self._clock() - seen < 3 * beat.interval + _SLACK_S
 
     def signs_of_life(self) -> int:
         """A number that grows as long as any worker gets something done. A heartbeat alone is no progress."""

@@ -6,7 +6,6 @@ through `pipeline.runners.ray.heartbeat`.
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -32,8 +31,6 @@ class Activity:
         rows_closed: of these, the rows whose whole shard has been computed.
         seconds: during which at least one shard was in progress.
         seconds_at_last_row: `seconds` when the last row was finished.
-        sequences_requested: from an engine with a `BatchLog`.
-        idle_shards: begun by a thread that gets only the CPU time that others leave.
     """
 
     tokens: int = 0
@@ -45,8 +42,6 @@ class Activity:
     rows_closed: int = 0
     seconds: float = 0.0
     seconds_at_last_row: float = 0.0
-    sequences_requested: int = 0
-    idle_shards: int = 0
 
     def __add__(self, other: Activity) -> Activity:
         return Activity(*(a + b for a, b in zip(vars(self).values(), vars(other).values(), strict=True)))
@@ -56,9 +51,7 @@ class Activity:
 
 
 @dataclass(eq=False)
-class Shard:
-    """A shard in progress."""
-
+class _Shard:
     stage: str
     rows_left: int
 
@@ -75,20 +68,13 @@ class Counters:
         self._clock, self._since = clock, clock()
         self._lock = threading.Lock()
         self._stages: dict[str, Activity] = {}
-        self._shards: list[Shard] = []
-        self._own: ContextVar[Shard | None] = ContextVar("shard", default=None)
+        self._shards: list[_Shard] = []
+        self._own: ContextVar[_Shard | None] = ContextVar("shard", default=None)
 
     def own_stage(self) -> str | None:
         """The stage of the shard that this task or thread works on."""
         shard = self._own.get()
         return None if shard is None else shard.stage
-
-    def count_request(self) -> Shard | None:
-        """Count a sequence that this task requests, and return the task's shard."""
-        with self._lock:
-            if (shard := self._own.get()) is not None:
-                self._of(shard.stage).sequences_requested += 1
-            return shard
 
     def count_tokens(
         self, tokens: int, started: int = 0, finished: Iterable[int] = (), stage: str | None = None
@@ -121,12 +107,11 @@ class Counters:
     @contextmanager
     def shard(self, stage: str, rows: int) -> Iterator[None]:
         """Count the block as work on a shard of so many rows."""
-        shard = Shard(stage, rows)
+        shard = _Shard(stage, rows)
         with self._lock:
             self._advance()
             self._shards.append(shard)
             self._of(stage).rows_started += rows
-            self._of(stage).idle_shards += _has_idle_priority()
         token = self._own.set(shard)
         try:
             yield
@@ -143,7 +128,7 @@ class Counters:
             self._advance()
             return {name: replace(activity) for name, activity in self._stages.items()}
 
-    def _finish(self, shard: Shard, rows: int) -> None:
+    def _finish(self, shard: _Shard, rows: int) -> None:
         self._advance()
         activity = self._of(shard.stage)
         shard.rows_left -= rows
@@ -163,10 +148,6 @@ class Counters:
 
     def _of(self, stage: str) -> Activity:
         return self._stages.get(stage) or self._stages.setdefault(stage, Activity())
-
-
-def _has_idle_priority() -> bool:
-    return hasattr(os, "SCHED_IDLE") and os.sched_getscheduler(0) == os.SCHED_IDLE
 
 
 COUNTERS = Counters()

@@ -15,7 +15,6 @@ from rayflow.runtime.main_memory import request_huge_pages
 NAMES = (
     "job",
     "rounds",
-    "time-left",
     "online",
     "methods",
     "sample",

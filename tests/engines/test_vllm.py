@@ -8,7 +8,6 @@ import os
 import re
 import subprocess
 import sys
-from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -28,7 +27,6 @@ from rayflow.models.vllm.settings import (
     use_all_cores,
 )
 from rayflow.models.vllm.standby import StandbyProcess
-from rayflow.runtime.activity import counted_shard
 from rayflow.runtime.hardware import cores_to_share
 from tests.engines.scripted_model import check_scripted_responses, write_scripted_model
 
@@ -82,21 +80,6 @@ class TestEngine:
         together = await asyncio.gather(*(sample(engine, i, seed=4096 * i) for i in range(6)))
         assert [g.responses for g in alone] == [g.responses for g in together]
         assert len({g.responses for g in alone}) == 6
-
-    async def test_the_batch_log_has_its_limits_lengths_and_steps(self, engine, monkeypatch) -> None:
-        monkeypatch.setattr("rayflow.runtime.batch_log._OBSERVATION_S", 1e-9)
-        engine._batch_log.reset()
-        with counted_shard("logged", 1):
-            made = await sample(engine)
-        state, cache = engine._batch_log.state(), engine._engine.vllm_config.cache_config
-        assert state["limits"]["max_num_seqs"] == 64 and not state["shards"]
-        assert state["limits"]["cache_tokens"] == pytest.approx(
-            cache.num_gpu_blocks * cache.block_size, rel=0.01
-        )
-        stage, moments = state["stages"]["logged"], state["moments"]
-        assert (stage["prompt"], stage["prefill"]) == (36, 36 / 16)
-        assert dict(stage["finished"]) == Counter(map(len, made.token_ids))
-        assert 1 < moments[0][1] / moments[0][0] < 16.01  # sequences in a step
 
     async def test_only_cpus_get_the_scheduler_that_shares_whole_prompts(self, engine: VllmEngine) -> None:
         scheduler = engine._engine.vllm_config.scheduler_config.get_scheduler_cls()

@@ -32,10 +32,10 @@ class Pool:
         speed: of a worker, in tokens per second, shared by the sequences that it decodes.
         lengths: draws those of a row's sequences.
         batch: sequences that a worker decodes at once.
+        latency: seconds that a decoding step takes besides its tokens, so that a small batch is slow.
         reports: "tokens", "rows", only "shards", or "nothing", as Ray tasks do.
         starts: seconds after which each worker is ready.
         lost_at: when the first worker is lost.
-        is_idle: it has idle priority, and gets a hundredth of its speed while the first stage runs on the CPUs.
     """
 
     name: str
@@ -44,10 +44,10 @@ class Pool:
     max_tokens: int = 0
     batch: int = 1
     in_flight: int = 1
+    latency: float = 0.0
     reports: str = "tokens"
     starts: tuple[float, ...] = (0.0,)
     lost_at: float = np.inf
-    is_idle: bool = False
     committed: dict[int, Marker] = field(default_factory=dict)
 
 
@@ -67,13 +67,13 @@ class _Worker:
             self.lengths, self.made = np.append(self.lengths, lengths), np.append(self.made, 0 * lengths)
             self.rows = np.append(self.rows, [row] * len(lengths))
 
-    def work(self, share: float) -> list[int]:
+    def work(self) -> list[int]:
         """For a second; returns the shards that it commits."""
         running = min(self.pool.batch, len(self.lengths))
         if not running:
             return []
         before = self.made[:running].copy()
-        steps = share * self.pool.speed / running
+        steps = 1 / (self.pool.latency + running / self.pool.speed)
         self.made[:running] = np.minimum(before + steps, self.lengths[:running])
         ended = self.made >= self.lengths
         if self.pool.reports == "tokens":
@@ -96,14 +96,6 @@ class _Worker:
         return done
 
 
-def committed_shards(markers: dict[int, Marker]) -> SimpleNamespace:
-    return SimpleNamespace(
-        committed=lambda: set(markers),
-        markers=lambda indices: [(index, markers[index]) for index in indices],
-        remember=lambda *_: None,
-    )
-
-
 def simulate(
     pools: list[Pool], num_shards: int, patch: pytest.MonkeyPatch
 ) -> tuple[list[list[StageStatus]], list[tuple[int, str]]]:
@@ -113,8 +105,13 @@ def simulate(
     patch.setattr(progress, "HEARTBEATS", beats)
     counts: list[StageCount] = []
     for pool in pools:
+        shards = SimpleNamespace(
+            committed=lambda pool=pool: set(pool.committed),
+            markers=lambda indices, pool=pool: [(index, pool.committed[index]) for index in indices],
+            remember=lambda *_: None,
+        )
         count = StageCount(
-            SimpleNamespace(folder=Path(f"run/02-{pool.name}"), shards=committed_shards(pool.committed)),
+            SimpleNamespace(folder=Path(f"run/02-{pool.name}"), shards=shards),
             num_shards * SHARD,
             SHARD * pool.in_flight * len(pool.starts),
             num_shards=num_shards,
@@ -135,18 +132,14 @@ def simulate(
                 if number == 0 and now >= pool.lost_at:
                     queues[place].extend(worker.shards if now == pool.lost_at else ())
                 elif now >= start:
-                    patch.setattr(
-                        "rayflow.runtime.activity._has_idle_priority", lambda idle=pool.is_idle: idle
-                    )
                     while queues[place] and len(worker.shards) < pool.in_flight:
                         worker.take(queues[place].popleft())
                     alive.append((place, number, worker))
         now += 1
-        engines = [{"limits": {"is_cpu": True}, "shards": []}] * (len(pools[0].committed) < num_shards)
         for place, number, worker in alive:
-            queues[place + 1].extend(worker.work(0.01 if engines and worker.pool.is_idle else 1))
+            queues[place + 1].extend(worker.work())
             if worker.pool.reports != "nothing":
-                beats.note(f"{place}-{number}", Heartbeat(worker.counters.snapshot(), now, engines=engines))
+                beats.note(f"{place}-{number}", Heartbeat(worker.counters.snapshot(), now))
         monitor.refresh()
         history.append(monitor.statuses())
         lines += [(now, line) for line in text.getvalue().splitlines()[len(lines) :]]

@@ -53,7 +53,6 @@ STREAMS: dict[str, tuple[Callable[[], list[Pool]], int]] = {
     "engines that start one after another": (lambda: [continuous(starts=(40.0, 50.0, 60.0, 70.0))], 120),
     "later stages that keep up": (lambda: [waves(), scorer(1), tasks()], 36),
     "a scorer that falls behind": (lambda: [continuous(), scorer(6), tasks()], 20),
-    "a scorer that waits for the cores": (lambda: [continuous(), scorer(3, is_idle=True), tasks()], 20),
     "a scorer that counts no rows": (lambda: [continuous(), scorer(6, reports="shards")], 20),
 }
 
@@ -121,6 +120,37 @@ def test_a_stall_makes_the_time_longer() -> None:
     assert left(10) == 90 and left(15) == 85 and left(100) == 400
 
 
+def test_responses_that_loop_get_an_upper_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As on IFEval: 7% reach the limit, long after the others have ended."""
+
+    def lengths(rng):
+        return np.array([1280]) if rng.random() < 0.07 else spread(90, 1280, number=1)(rng)
+
+    pool = Pool("sample", 400, lengths, max_tokens=1280, batch=256, in_flight=68, latency=0.1)
+    history, _ = simulate([pool], 68, monkeypatch)
+    for second in range(len(history) // 2, len(history) - 30):
+        said = history[second][0]
+        assert said.is_upper_bound and said.seconds_left == pytest.approx(len(history) - second, rel=1 / 3)
+
+
+def test_the_last_responses_are_timed_at_the_rate_that_a_shared_engine_leaves_them() -> None:
+    """Ten responses have 200 of their 320 tokens, and get 5 tokens/s where the stage had 150."""
+    meter = RateMeter(sequences=1, max_tokens=320)
+    for second in range(1000, 1101, 10):
+        done = Activity(
+            rows_started=1010,
+            rows_finished=1000,
+            seconds=second,
+            seconds_at_last_row=1000,
+            sequences_started=1010,
+            sequences_finished=1000,
+            finished_tokens=150_000,
+            tokens=151_500 + 5 * (second - 1000),
+        )
+        said = meter.estimate(PoolActivity().with_worker(done), 1010, 300, now=second)
+    assert (said.seconds_left, said.is_upper_bound) == (pytest.approx(10 * 60 / 5), False)
+
+
 @pytest.mark.parametrize("started", [0, 1, 3, 9])
 def test_sequences_that_another_stage_has_started_still_give_a_time(started) -> None:
     done = Activity(
@@ -135,26 +165,3 @@ def test_sequences_that_another_stage_has_started_still_give_a_time(started) -> 
     )
     said = RateMeter(sequences=1, max_tokens=8).estimate(PoolActivity().with_worker(done), 30, 0, now=1)
     assert said.seconds_left == pytest.approx(9)
-
-
-def test_a_row_that_was_nearly_done_at_a_restart_does_not_count_for_the_rate():
-    """Rows take 10 s. The first had 2 s left when the cores became free."""
-
-    def pool(seconds, rows, at_last_row):
-        total = Activity(
-            rows_started=15, rows_finished=rows, seconds=seconds, seconds_at_last_row=at_last_row
-        )
-        return PoolActivity().with_worker(total)
-
-    meter = RateMeter()
-    meter.restart(pool(200, 0, 0))
-    assert meter.estimate(pool(205, 1, 202), 15, 0, 205).seconds_left is None
-    assert meter.estimate(pool(215, 2, 212), 15, 0, 215).seconds_left == pytest.approx(127)
-
-
-def test_a_scorer_that_waits_for_the_cores_shows_no_time_after_one_lucky_row(monkeypatch):
-    """The engine has all rows in flight at once, so their number alone does not show that it is behind."""
-    pools = [waves(in_flight=18, batch=512), scorer(1, is_idle=True)]
-    history, _ = simulate(pools, 18, monkeypatch)
-    behind = [score for sample, score in history if sample.state == "running" and score.done]
-    assert behind and all(score.seconds_left is None for score in behind)

@@ -13,7 +13,6 @@ from rayflow.engines.fake import FakeEngine
 from rayflow.models.vllm.token_count import count_generated_tokens
 from rayflow.pipeline.runners.local import run_concurrently
 from rayflow.runtime.activity import COUNTERS, Activity, count_tokens, counted_row, counted_shard
-from rayflow.runtime.batch_log import BatchLog, batch_states
 
 
 def test_the_fake_engine_counts_during_its_latency(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -37,30 +36,24 @@ def test_the_fake_engine_counts_during_its_latency(monkeypatch: pytest.MonkeyPat
 
 
 def output_processor():
-    states = {}
+    states = dict.fromkeys("ab")
     processor = SimpleNamespace(
         request_states=states,
-        add_request=lambda request: states.update({request.request_id: request}),
-        process_outputs=lambda outputs, timestamp, ends="": [states.pop(name) for name in ends],
+        add_request=lambda request: None,
+        process_outputs=lambda outputs, ends="": [states.pop(name) for name in ends],
     )
-    count_generated_tokens(processor, BatchLog({"max_num_seqs": 2, "cache_tokens": 99, "is_cpu": True}))
+    count_generated_tokens(processor)
     return processor
-
-
-def requested(processor, name, new_token_ids=(7,), index=0):
-    request = SimpleNamespace(
-        request_id=name, new_token_ids=new_token_ids, prompt_len=10, request_index=index
-    )
-    processor.add_request(request)
-    return request
 
 
 def test_two_stages_on_one_vllm_engine_get_their_own_tokens() -> None:
     processor = output_processor()
+    step = [SimpleNamespace(request_id=name, new_token_ids=[7] * num) for name, num in (("a", 1), ("b", 2))]
     with counted_shard("host", 1):
-        first = requested(processor, "a")
+        processor.add_request(step[0])
         with counted_shard("guest", 1):
-            processor.process_outputs([first, requested(processor, "b", [7, 7])], 0, ends="b")
+            processor.add_request(step[1])
+            processor.process_outputs(step, ends="b")
             found = COUNTERS.snapshot()
     assert (found["host"].tokens, found["host"].sequences_finished) == (1, 0)
     assert (found["guest"].tokens, found["guest"].finished_tokens) == (2, 2) and found["guest"].seconds > 0
@@ -68,34 +61,14 @@ def test_two_stages_on_one_vllm_engine_get_their_own_tokens() -> None:
 
 def test_vllm_outputs_are_counted_until_their_request_has_ended() -> None:
     processor = output_processor()
+    step = [SimpleNamespace(request_id=name, new_token_ids=[7]) for name in "ab"]
     with counted_shard("vllm outputs", 0):
-        step = [requested(processor, name) for name in "ab"]
-        for stamp, ends in enumerate(("", "a", "")):
-            processor.process_outputs(step, stamp, ends=ends)
+        for ends in ("", "a", ""):
+            processor.process_outputs(step, ends=ends)
     found = COUNTERS.snapshot()["vllm outputs"]
     assert found == Activity(
-        5,
-        sequences_started=2,
-        sequences_finished=1,
-        finished_tokens=2,
-        seconds=found.seconds,
-        sequences_requested=2,
+        5, sequences_started=2, sequences_finished=1, finished_tokens=2, seconds=found.seconds
     )
-
-
-def test_the_batch_state_has_waiting_running_and_looping_sequences_but_no_aborted_ones() -> None:
-    processor = output_processor()
-    with counted_shard("batch", 1):
-        outputs = {"a": [1, 2, 3] * 8, "b": range(25), "c": [4, 5], "waits": [], "aborted": []}
-        step = [requested(processor, *each, index) for index, each in enumerate(outputs.items())]
-        del processor.request_states["aborted"]
-        processor.process_outputs(step[:3], 0, ends="c")
-        (state,) = batch_states()
-    assert state["shards"] == [("batch", [(24, 1), (25, 1), (0, 1)])]
-    assert state["stages"] == {
-        "batch": {"prompt": 10, "prefill": 2, "finished": [(2, 1)], "looping": [(24, 1)]}
-    }
-    assert not batch_states()
 
 
 @pytest.mark.parametrize("bundles", [[range(1), range(1, 2)], [range(2)]])

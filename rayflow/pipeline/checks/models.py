@@ -124,12 +124,6 @@ def check_tokens(config: RunConfig) -> None:
         )
 
 
-def check_reward(reward: Any) -> None:
-    """Refuse a reward whose models cannot be used, or that cannot be set up without them."""
-    with checked_reward(reward):
-        pass
-
-
 @contextmanager
 def checked_reward(reward: Any) -> Iterator[Any]:
     """A reward whose models were checked. Its parts without a model are set up, so a rule is imported now."""

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any
 
-from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Work
+from rayflow.pipeline.stages.base import ShardWorker, Work
 
 
 def bundles(worker: ShardWorker, shards: Sequence[int]) -> list[range]:
@@ -42,14 +42,9 @@ def _size(worker: ShardWorker, pending: int) -> int:
     if not pending or stage.bundle_rows <= 1 or stage.pool is None:
         return 1
     source = worker.sources[0]
-    return bundle_size(stage, source.manifest().num_rows / (source.num_shards or 1), pending)
-
-
-def bundle_size(stage: ShardStage, shard_rows: float, pending: int) -> int:
-    """Shards in a bundle of a stage that has `pending` shards left."""
-    assert stage.pool is not None
+    rows = max(1.0, source.manifest().num_rows / (source.num_shards or 1))
     share = pending / (stage.pool.most_workers * stage.pool.in_flight)  # no worker may take another's shards
-    return max(1, math.ceil(min(stage.bundle_rows / max(1.0, shard_rows), share)))
+    return math.ceil(min(stage.bundle_rows / rows, share))
 
 
 async def run_bundle(

@@ -20,7 +20,6 @@ from ray.experimental.internal_kv import internal_kv_get_gcs_client
 
 from rayflow.pipeline.worker_activity import HEARTBEATS, Heartbeat
 from rayflow.runtime.activity import COUNTERS, Activity
-from rayflow.runtime.batch_log import batch_states
 from rayflow.runtime.threads import every
 
 TRAINING = "train"
@@ -63,7 +62,7 @@ def heartbeats(channel: str, interval: float = 1.0, with_io: bool = False) -> It
             for name, each in COUNTERS.snapshot().items()
             if each != before.get(name)
         }
-        value = json.dumps([stages, next(numbers), interval, bulk, batch_states()]).encode()
+        value = json.dumps([stages, next(numbers), interval, bulk]).encode()
         internal_kv_get_gcs_client().internal_kv_put(key, value, True, _NAMESPACE, _TIMEOUT_S)
 
     with every(interval, beat, "heartbeat", forgive=_ERRORS):
