@@ -101,6 +101,7 @@ class StandIn:
         reply: Callable[[Body, int], str | Said] = some_words,
         provider: str = "vllm",
         latency_s: float = 0.0,
+        port: int = 0,
     ) -> None:
         self._reply, self._provider, self._latency_s = reply, PROVIDERS[provider], latency_s
         self.requests: list[Body] = []
@@ -129,7 +130,7 @@ class StandIn:
             def log_message(self, *_: object) -> None:
                 """Silent."""
 
-        self._server = _Server(("127.0.0.1", 0), Handler)
+        self._server = _Server(("127.0.0.1", port), Handler)
         self.url = f"http://127.0.0.1:{self._server.server_port}/v1"
 
     def __enter__(self) -> StandIn:

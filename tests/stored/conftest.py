@@ -76,5 +76,5 @@ def user(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     yield User(tmp_path)
-    for module in ("parts", "thinker"):
+    for module in ("parts", "thinker", "guesser"):
         sys.modules.pop(module, None)

@@ -18,13 +18,17 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from tests.buckets.servers import s3_server
+from tests.cluster.head import ray_head
 from tests.conftest import tiny_tokenizer
+from tests.endpoints.stand_in import StandIn
 from tests.stored import bucket
 
 HERE = Path(__file__).parent
 MADE_IN = "made-in.txt"
 """Holds the folder's path while everything was made: some stored files name it."""
 DAYS = ("2026-11-01", "2026-11-02", "2026-11-03")
+TEACHER_PORT = 29517
+"""As in `scenario/sources.yaml`. It is fixed, because an endpoint's URL is part of the fingerprint."""
 
 
 class User:
@@ -67,6 +71,8 @@ def write_data(folder: Path) -> None:
     preferences = ({"prompt": f"review {i}:", "chosen": " a joy", "rejected": " so dull"} for i in range(12))
     _write_lines(folder / "preferences.jsonl", preferences)
     (folder / "questions.csv").write_text("question;topic\nstory 0.1;a\nwhy so dull;b\nwhy a joy;c\nwhy;d\n")
+    sums = ({"question": f"What is {i} + 1?", "extra_info": {"gold": str(i + 1)}, "level": i % 3} for i in range(6))
+    _write_lines(folder / "sums.jsonl", sums)
     for number, day in enumerate(DAYS):
         _write_lines(folder / f"{day}.jsonl", ({"prompt": f"story {number}.{i}"} for i in range(4)))
 
@@ -95,7 +101,7 @@ def write_model(folder: Path) -> None:
     tokenizer.save_pretrained(folder)
 
 
-def _write_lines(path: Path, rows: Iterable[dict[str, str]]) -> None:
+def _write_lines(path: Path, rows: Iterable[dict[str, object]]) -> None:
     path.write_text("".join(json.dumps(row) + "\n" for row in rows))
 
 
@@ -143,6 +149,26 @@ def store_since_3ebf7c1(user: User) -> None:
         bucket.download(port, user.folder / "bucket")
 
 
+def store_since_b232e47e(user: User) -> None:
+    """What the second release could not store."""
+    user.calls("run", "verified.yaml")
+    with StandIn(port=TEACHER_PORT) as teacher:
+        user.calls("run", "sources.yaml", "--until", "select")
+        teacher.requests.clear()
+        command = [sys.executable, "-m", "rayflow", "run", "sources.yaml", "--set", "name=killed-paying"]
+        with subprocess.Popen(command, cwd=user.folder, env=user.environment) as process:
+            # One shard of three prompts is committed, and two answers of the next are in the journal.
+            teacher.before = lambda body, number: process.kill() if number == 5 else None
+        assert process.returncode == -signal.SIGKILL
+    user.calls("run", "fresh-rounds.yaml")
+    user.calls("run", "fresh-rounds.yaml", "--set", "name=killed-rounds", killed_at="logged:7")
+    for day in DAYS[:2]:
+        user.calls("refresh", "promoted.yaml", "--date", day)
+    with ray_head(token=None) as head:
+        script = [sys.executable, "operator_script.py", head.url, "operator_script.json"]
+        subprocess.run(script, cwd=user.folder, env=user.environment | {"RAY_AUTH_MODE": "disabled"}, check=True)
+
+
 def pack(folder: Path, archive: Path) -> None:
     """The folder in one file, without what the tests do not read."""
 
@@ -167,6 +193,7 @@ def main(checkout: str) -> None:
         user = User(folder, Path(checkout).absolute(), home)
         store(user)
         store_since_3ebf7c1(user)
+        store_since_b232e47e(user)
         pack(folder, HERE / f"{name}.tar.xz")
     told = subprocess.run(
         [sys.executable, HERE / "describe.py"],

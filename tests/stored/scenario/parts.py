@@ -1,7 +1,7 @@
 """A user's own reward and tracker. The run kills itself with SIGKILL at a moment that STORED_KILL names.
 
 "sampled:2" is the second shard of samples, before it is committed; "reward:20" the twentieth reward; "step:5" the fifth
-optimizer step.
+optimizer step; "logged:7" the seventh step of all rounds.
 """
 
 import os
@@ -11,7 +11,7 @@ import sys
 from rayflow.core.options import KindOptions
 
 KIND = {"good", "great", "lovely", "happy", "wonderful"}
-counts = {"reward": 0, "sampled": 0}
+counts = {"reward": 0, "sampled": 0, "logged": 0}
 
 
 def die_at(event: str, count: int) -> None:
@@ -54,6 +54,7 @@ class Killer:
 
     def log(self, step, metrics):
         die_at("step", step)
+        count("logged")
 
     def finish(self, summary, files):
         pass
