@@ -51,7 +51,7 @@ ONLY_IN = {
     "ray": ["pipeline/runners/ray", "cluster/job_server.py", "cluster/submit.py"],
     "vllm": [
         "engines/vllm.py",
-        "rewards/vllm_scorer.py",
+        "rewards/classifier/vllm_scorer.py",
         "models/vllm/cpu_lora.py",
         "models/vllm/executor.py",
         "models/vllm/reload.py",
@@ -63,7 +63,7 @@ ONLY_IN = {
     "wandb": ["tracking/wandb.py"],
     "trackio": ["tracking/trackio.py"],
     "tensorboardX": ["tracking/tensorboard.py"],
-    "deltalake": ["refresh/table.py"],
+    "deltalake": ["refresh/table/delta.py"],
     "obstore": ["storage/bucket/client.py"],
     "duckdb": ["viewer/query.py"],
     "datasketch": ["sources/dedup.py"],

@@ -138,7 +138,7 @@ def table(
         raise ConfigError(f"{action} is for the model in service: remove --version.")
     from rayflow.refresh import commands
     from rayflow.refresh.folder import RefreshFolder
-    from rayflow.refresh.serving import required_pointer
+    from rayflow.refresh.model.serving import required_pointer
 
     with json_stdout(as_json) as emit:
         if not action and as_json:

@@ -64,8 +64,8 @@ def _report(target: str, address: str | None) -> Report:
 
 
 def _of_directory(directory: str) -> Report:
+    from rayflow.pipeline.progress.status_owner import is_table
     from rayflow.pipeline.status import read_status
-    from rayflow.pipeline.status_owner import is_table
     from rayflow.storage.paths import as_place
 
     root = as_place(directory).expanduser()
@@ -85,7 +85,7 @@ def _with_last_night(root: Place, data: dict[str, Any], lines: list[str]) -> Rep
     """Leases and stages do not show a night that was held back, or one that failed before it took the lease."""
     from rayflow.refresh import history
     from rayflow.refresh.folder import RefreshFolder
-    from rayflow.refresh.night_text import headline, last_night, reasons_of
+    from rayflow.refresh.report.text import headline, last_night, reasons_of
 
     night = last_night(history.entries(RefreshFolder(root), _RECENT_ENTRIES))
     if night is None:
@@ -111,8 +111,8 @@ def _of_job(server: JobServer, job: Job) -> Report:
 
 def _progress_of(server: JobServer, job: Job) -> Status:
     """From the run's directory where this machine sees the job at work in it; else from the job's output."""
+    from rayflow.pipeline.progress.status_log import read_log
     from rayflow.pipeline.status import Status, read_status
-    from rayflow.pipeline.status_log import read_log
 
     if job.root and not job.finished:
         try:

@@ -23,6 +23,8 @@ MOVED: dict[str, str] = {
     "rayflow.sources.trl:Trl": "rayflow.sources.layouts.trl:Trl",
     "rayflow.sources.prompts:Prompts": "rayflow.sources.layouts.prompts:Prompts",
     "rayflow.sources.auto:Auto": "rayflow.sources.layouts.auto:Auto",
+    "rayflow.rewards.judge:JudgeReward": "rayflow.rewards.judge.reward:JudgeReward",
+    "rayflow.rewards.classifier:ClassifierReward": "rayflow.rewards.classifier.reward:ClassifierReward",
 }
 """Where "module:name" lies today, of what configurations may name: {"rayflow.old:Name": "rayflow.new:Name"}."""
 
@@ -34,13 +36,13 @@ FAMILIES: dict[str, dict[str, str]] = {
         "fake": "rayflow.engines.fake:FakeEngine",
     },
     "reward": {
-        "classifier": "rayflow.rewards.classifier:ClassifierReward",
+        "classifier": "rayflow.rewards.classifier.reward:ClassifierReward",
         "ranker": "rayflow.rewards.ranker:RankerReward",
         "rule": "rayflow.rewards.rule:RuleReward",
         "http": "rayflow.rewards.http:HttpReward",
         "ensemble": "rayflow.rewards.ensemble:EnsembleReward",
         "by_task": "rayflow.rewards.by_task:ByTaskReward",
-        "judge": "rayflow.rewards.judge:JudgeReward",
+        "judge": "rayflow.rewards.judge.reward:JudgeReward",
         "chain": "rayflow.rewards.chain:ChainReward",
         "math": "rayflow.rewards.verifiers.math:MathVerifier",
         "constraints": "rayflow.rewards.verifiers.constraints:ConstraintsVerifier",

@@ -24,13 +24,13 @@ from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
 from rayflow.pipeline.checks.spend import print_planned_calls, print_spent
 from rayflow.pipeline.plan import Plan, check_before, stored_stages
-from rayflow.pipeline.progress import ProgressMonitor, stopwatch
+from rayflow.pipeline.progress.monitor import ProgressMonitor, stopwatch
+from rayflow.pipeline.progress.stage import StageCount, stream_counts
 from rayflow.pipeline.retry.failures import RowIds, count_of
 from rayflow.pipeline.retry.stages import Retry, rows_to_retry, say_retry
 from rayflow.pipeline.run_dir import open_run, store_config
 from rayflow.pipeline.runners.base import OnStep, Runner
 from rayflow.pipeline.runners.local import LocalRunner
-from rayflow.pipeline.stage_progress import StageCount, stream_counts
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, WholeStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.user_code.changes import CodeCheck, check_code, edits_since

@@ -24,7 +24,7 @@ from rayflow.pipeline.stages.rubric import missing_answer
 from rayflow.redaction import redacted_output
 from rayflow.rewards.base import Scoring, close_reward, reward_needs, scored
 from rayflow.rewards.functions.process import globals_used
-from rayflow.rewards.judge import recorded_assessments
+from rayflow.rewards.judge.reward import recorded_assessments
 from rayflow.rewards.rule import position_warnings, rules_in
 from rayflow.runtime.hidden_packages import hide_broken_packages
 from rayflow.runtime.threads import event_loop_hidden

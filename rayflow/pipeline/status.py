@@ -9,8 +9,8 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal
 
 from rayflow.errors import ArtifactError, RayflowError
-from rayflow.pipeline.status_file import StageStatus, read_lost_nodes, read_progress
-from rayflow.pipeline.status_owner import Owner, is_table, owner_of
+from rayflow.pipeline.progress.status_file import StageStatus, read_lost_nodes, read_progress
+from rayflow.pipeline.progress.status_owner import Owner, is_table, owner_of
 from rayflow.storage.artifact import Artifact, read_stored
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, as_place

@@ -16,11 +16,12 @@ from rayflow.notifications.announce import announced
 from rayflow.notifications.event import Event, Subject
 from rayflow.notifications.notifier import send, warn
 from rayflow.notifications.options import NotifyOptions
-from rayflow.refresh import history, metrics
+from rayflow.refresh import history
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.history import Entry
-from rayflow.refresh.night_text import message
-from rayflow.refresh.report import write_table_page
+from rayflow.refresh.report import metrics
+from rayflow.refresh.report.page import write_table_page
+from rayflow.refresh.report.text import message
 from rayflow.report.page import PAGE, replace_file, strict
 
 _STORED = "notify.yaml"

@@ -14,17 +14,17 @@ from rayflow.core import formatting as words
 from rayflow.core.formatting import verbatim
 from rayflow.errors import ConfigError
 from rayflow.refresh import history
-from rayflow.refresh.deploy import read_deployment
-from rayflow.refresh.export import export
 from rayflow.refresh.folder import RefreshFolder, State, VersionRecord
-from rayflow.refresh.model_gate import read_models
+from rayflow.refresh.model.deploy import read_deployment
+from rayflow.refresh.model.gate import read_models
+from rayflow.refresh.model.serving import INITIAL, Pointer, read_pointer
 from rayflow.refresh.night import HELD_BACK as HELD_BACK
 from rayflow.refresh.night import run_night
-from rayflow.refresh.overview import print_nights
-from rayflow.refresh.report import outcome
+from rayflow.refresh.report.page import outcome
+from rayflow.refresh.report.terminal import print_nights
 from rayflow.refresh.retention import is_model_removed
-from rayflow.refresh.serving import INITIAL, Pointer, read_pointer
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.refresh.table.export import export
 from rayflow.storage.paths import Place
 
 

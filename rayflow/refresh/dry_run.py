@@ -11,11 +11,11 @@ from rayflow.core import formatting as words
 from rayflow.pipeline.checks.capacity import needs, print_needs
 from rayflow.pipeline.checks.dry_run import print_plan, say_unchecked
 from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
-from rayflow.refresh.changes import Attempt, Changes
-from rayflow.refresh.deploy import read_deployment
 from rayflow.refresh.execute import Refresh, sentence
-from rayflow.refresh.recipe import data_plan, data_stages, recipe_of
-from rayflow.refresh.serving import Pointer
+from rayflow.refresh.model.deploy import read_deployment
+from rayflow.refresh.model.serving import Pointer
+from rayflow.refresh.table.changes import Attempt, Changes
+from rayflow.refresh.table.recipe import data_plan, data_stages, recipe_of
 
 
 def print_dry_run(work: Refresh, pointer: Pointer | None, console: Console) -> None:

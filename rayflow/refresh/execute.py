@@ -16,13 +16,17 @@ from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.data import print_warnings
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan
-from rayflow.refresh.base import base_of, maker_of
-from rayflow.refresh.changes import Attempt, Base, Request, begin, rows_of
-from rayflow.refresh.code_revisions import CodeRevisions
 from rayflow.refresh.days import days_to_read, listed
 from rayflow.refresh.folder import RefreshFolder, VersionRecord
-from rayflow.refresh.gate import AttemptFacts, Findings, Service, examine
-from rayflow.refresh.recipe import (
+from rayflow.refresh.model.serving import INITIAL, Pointer
+from rayflow.refresh.report.page import RefreshOutcome, write_report
+from rayflow.refresh.retention import clean
+from rayflow.refresh.table.carry_over import base_of, maker_of
+from rayflow.refresh.table.changes import Attempt, Base, Request, begin, rows_of
+from rayflow.refresh.table.code_revisions import CodeRevisions
+from rayflow.refresh.table.delta import PreferenceTable, new_rows
+from rayflow.refresh.table.gate import AttemptFacts, Findings, Service, examine
+from rayflow.refresh.table.recipe import (
     Recipe,
     check_rows,
     checked_plan,
@@ -33,12 +37,8 @@ from rayflow.refresh.recipe import (
     settings_of,
     whole_plan,
 )
-from rayflow.refresh.report import RefreshOutcome, write_report
-from rayflow.refresh.rescore import rescored_changes
-from rayflow.refresh.retention import clean
-from rayflow.refresh.serving import INITIAL, Pointer
-from rayflow.refresh.stored_samples import fill_samples, stored_rows
-from rayflow.refresh.table import PreferenceTable, new_rows
+from rayflow.refresh.table.rescore import rescored_changes
+from rayflow.refresh.table.stored_samples import fill_samples, stored_rows
 from rayflow.report.page import FailureCount, failures_of
 from rayflow.sources.base import UNANSWERED
 from rayflow.sources.read import DROPPED

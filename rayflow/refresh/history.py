@@ -15,7 +15,7 @@ from typing import Any, Literal, TypeVar
 
 from rayflow.errors import STORAGE_ERRORS
 from rayflow.refresh.folder import RefreshFolder, VersionRecord
-from rayflow.refresh.serving import read_pointer
+from rayflow.refresh.model.serving import read_pointer
 from rayflow.runtime.processes import is_alive, is_gone, this_process
 from rayflow.runtime.threads import ahead, every
 from rayflow.storage.files import create_json, numbers, read_json, write_json

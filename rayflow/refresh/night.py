@@ -21,14 +21,13 @@ from rayflow.pipeline.run_dir import keep_defaults
 from rayflow.redaction import hide
 from rayflow.refresh import history
 from rayflow.refresh.announce import announce, announced_night
-from rayflow.refresh.deploy import DeployError, check_hook, deploy, read_deployment, store_deployment
 from rayflow.refresh.dry_run import print_dry_run
 from rayflow.refresh.execute import Outcome, Refresh
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.history import Entry, ModelResult, Recorder, Status, TableResult, in_service
-from rayflow.refresh.model_gate import ModelRecord, judge_model, read_model, store_model
-from rayflow.refresh.retention import clean_models, is_model_removed
-from rayflow.refresh.serving import (
+from rayflow.refresh.model.deploy import DeployError, check_hook, deploy, read_deployment, store_deployment
+from rayflow.refresh.model.gate import ModelRecord, judge_model, read_model, store_model
+from rayflow.refresh.model.serving import (
     Pointer,
     is_stored,
     pointer_for,
@@ -38,7 +37,8 @@ from rayflow.refresh.serving import (
     store_pointer,
     successor,
 )
-from rayflow.refresh.training import Training
+from rayflow.refresh.model.training import Training
+from rayflow.refresh.retention import clean_models, is_model_removed
 from rayflow.runtime.signals import exit_code, stoppable
 from rayflow.storage.lease import Lease
 

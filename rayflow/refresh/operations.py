@@ -22,14 +22,11 @@ from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.resolve import check_model_folder
 from rayflow.refresh import history
 from rayflow.refresh.announce import announce
-from rayflow.refresh.changes import Attempt, rows_of
-from rayflow.refresh.deploy import DeployError, deploy, read_deployment
 from rayflow.refresh.folder import RefreshFolder, VersionRecord
 from rayflow.refresh.history import Entry, TableResult
-from rayflow.refresh.measure import COLUMNS, measure
-from rayflow.refresh.model_gate import read_model, read_models
-from rayflow.refresh.retention import is_model_removed
-from rayflow.refresh.serving import (
+from rayflow.refresh.model.deploy import DeployError, deploy, read_deployment
+from rayflow.refresh.model.gate import read_model, read_models
+from rayflow.refresh.model.serving import (
     Pointer,
     ServedModel,
     put_in_service,
@@ -37,7 +34,10 @@ from rayflow.refresh.serving import (
     serving_lease,
     successor,
 )
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.retention import is_model_removed
+from rayflow.refresh.table.changes import Attempt, rows_of
+from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.refresh.table.measure import COLUMNS, measure
 from rayflow.storage.lease import Lease
 from rayflow.storage.paths import Place, as_place
 

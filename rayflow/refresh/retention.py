@@ -10,12 +10,12 @@ from typing import Any
 from rayflow.config.refresh import RefreshConfig, RetentionOptions
 from rayflow.errors import ModelError
 from rayflow.models.resolve import base_of, resolve_model
-from rayflow.refresh import rescore
-from rayflow.refresh.changes import FILES, PENDING, TODO
-from rayflow.refresh.deploy import read_deployment
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.serving import Pointer, read_pointer
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.model.deploy import read_deployment
+from rayflow.refresh.model.serving import Pointer, read_pointer
+from rayflow.refresh.table import rescore
+from rayflow.refresh.table.changes import FILES, PENDING, TODO
+from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.report.data_set import CARD
 from rayflow.storage.files import write_json
 from rayflow.storage.paths import Place, delete, names_in

@@ -22,7 +22,7 @@ from rayflow.pipeline.stages.base import read_rows
 from rayflow.report.samples import Sample
 from rayflow.rewards.base import RewardNeeds
 from rayflow.rewards.guards import Guards
-from rayflow.rewards.judge import JudgeReward
+from rayflow.rewards.judge.reward import JudgeReward
 from rayflow.storage.artifact import Artifact, each_shard
 
 Pair = tuple[Answered, Answered]

@@ -27,7 +27,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.prompts import SOURCES
 from rayflow.report.spend import SpendSection, spend_section
 from rayflow.report.unfinished import Progress, progress_of
-from rayflow.rewards.judge import JudgeReward
+from rayflow.rewards.judge.reward import JudgeReward
 from rayflow.sources.read import DROPPED
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json, replacing

@@ -40,7 +40,7 @@ from rayflow.pipeline.plan import Plan, stages_of_parts
 from rayflow.pipeline.plans.evaluation import build_evaluation_plan
 from rayflow.pipeline.plans.reward import build_reward_plan
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.progress import stopwatch
+from rayflow.pipeline.progress.monitor import stopwatch
 from rayflow.pipeline.reuse import Shelf, same_making
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.stages.base import read_rows

@@ -19,8 +19,8 @@ from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages.base import read_table
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import ORIGINS, as_group, pair_schema, pair_table, trl_rows
-from rayflow.refresh.recipe import STAGES
-from rayflow.refresh.table import Group
+from rayflow.refresh.table.delta import Group
+from rayflow.refresh.table.recipe import STAGES
 from rayflow.sources.layouts.fields import ENDINGS, SCORES
 from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.files import replacing

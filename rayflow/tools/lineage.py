@@ -20,8 +20,8 @@ from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pipeline.plan import SOURCE_PREFIX, stored_stages
 from rayflow.pipeline.run_dir import no_job
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.recipe import PARTS
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.refresh.table.recipe import PARTS
 from rayflow.storage.artifact import Artifact, fingerprint
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place

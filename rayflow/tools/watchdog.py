@@ -19,7 +19,7 @@ from rayflow.pipeline.status import read_status
 from rayflow.refresh import history
 from rayflow.refresh.announce import night_event, publish, stored_notify
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.night_text import headline, is_success, last_night, moment
+from rayflow.refresh.report.text import headline, is_success, last_night, moment
 from rayflow.storage.paths import Place
 
 OVERDUE = 5

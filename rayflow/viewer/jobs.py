@@ -9,7 +9,7 @@ from typing import Any
 
 from rayflow.core import formatting as words
 from rayflow.errors import ArtifactError
-from rayflow.pipeline.status_owner import owner_of
+from rayflow.pipeline.progress.status_owner import owner_of
 from rayflow.runtime.threads import ahead
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, names_in, width_of

@@ -37,7 +37,9 @@ class TableDataset(Dataset):
     sides = {CANDIDATES: ""}
 
     def __init__(self, folder: RefreshFolder, record: VersionRecord) -> None:
-        from rayflow.refresh.table import PreferenceTable  # a second of imports that a run does not need
+        from rayflow.refresh.table.delta import (
+            PreferenceTable,  # a second of imports that a run does not need
+        )
 
         if record.removed is not None:
             raise ArtifactError(

@@ -110,8 +110,8 @@ def measure(samplers: int, num_shards: int, measured: int) -> dict[str, Any]:
         import psutil
         import ray
 
+        from rayflow.pipeline.progress.workers import HEARTBEATS
         from rayflow.pipeline.runners.ray.runner import RayRunner  # before Ray, which reads its environment
-        from rayflow.pipeline.worker_activity import HEARTBEATS
         from tests.pipeline.helpers import run_data
 
         ray.init(

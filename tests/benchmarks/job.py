@@ -46,7 +46,6 @@ from tests.benchmarks.fresh import in_fresh_process
 from tests.benchmarks.paired import compared
 from tests.benchmarks.trl_side import PAIRS_PER_PROMPT, Texts, TrlClock, words_of
 
-TARGETS = {"350x40": 3.5, "128x64": 2.0, "64x512": 1.15}
 BETA = 0.5
 
 
@@ -101,7 +100,6 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
         "parts_of_the_last": parts,
         **compared(seconds["by-hand"], seconds["rayflow"]),
         **floor,
-        "target": TARGETS.get(arguments.shape, 1.0),
     }
 
 

@@ -20,7 +20,7 @@ import numpy as np
 from rayflow.core.rows import Prompt
 from rayflow.judges.label_tokens import LabelTokens
 from rayflow.models.prefix_sharing import common_prefix
-from rayflow.rewards.judge import JudgeReward
+from rayflow.rewards.judge.reward import JudgeReward
 from tests.benchmarks.paired import compared
 
 TARGET = 2.0

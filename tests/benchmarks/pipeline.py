@@ -33,7 +33,7 @@ from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.sample import SampleStage
-from rayflow.rewards.classifier import ClassifierReward
+from rayflow.rewards.classifier.reward import ClassifierReward
 from tests.benchmarks.fresh import in_fresh_process
 from tests.benchmarks.paired import compared
 

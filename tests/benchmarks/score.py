@@ -21,7 +21,7 @@ import numpy as np
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt
 from rayflow.models.loading import load_sequence_classifier
-from rayflow.rewards.classifier import ClassifierReward
+from rayflow.rewards.classifier.reward import ClassifierReward
 from rayflow.rewards.models import load_weights
 from tests.benchmarks.paired import compared
 

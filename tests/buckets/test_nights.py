@@ -6,9 +6,9 @@ import pytest
 import yaml
 
 from rayflow.refresh import history
+from rayflow.refresh.model.serving import model_in_service
 from rayflow.refresh.operations import discard_version, rollback_model
-from rayflow.refresh.serving import model_in_service
-from tests.refresh.test_promotion import Loop
+from tests.refresh.model.test_promotion import Loop
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 
-from rayflow.pipeline import status_file
+from rayflow.pipeline.progress import status_file
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.status import read_status
 from tests.pipeline.helpers import with_settings

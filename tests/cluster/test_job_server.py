@@ -20,7 +20,7 @@ from rayflow.config.refresh import RefreshConfig
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.ray.auth import is_open, warnings_for
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.table.delta import PreferenceTable
 from tests.cluster.head import Head, ray_head
 from tests.cluster.test_image_layers import thin_venv
 from tests.pipeline.conftest import prompt_file, settings  # noqa: F401

@@ -18,7 +18,7 @@ from rayflow.core.options import (
 from rayflow.errors import ConfigError
 from rayflow.pairing.first_round import FirstRound
 from rayflow.pairing.tournament import Tournament
-from rayflow.rewards.classifier import ClassifierReward
+from rayflow.rewards.classifier.reward import ClassifierReward
 from rayflow.selection.rejection import RejectionSampling
 
 

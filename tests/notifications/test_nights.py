@@ -13,13 +13,14 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 import rayflow.notifications
-from rayflow.refresh import history, metrics
+from rayflow.refresh import history
 from rayflow.refresh.announce import night_event
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.history import BenchmarkChange, Entry, ModelResult, TableResult
 from rayflow.refresh.missed_days import days_to_run
-from rayflow.refresh.nights_report import Nights
-from rayflow.refresh.report import page
+from rayflow.refresh.report import metrics
+from rayflow.refresh.report.nights import Nights
+from rayflow.refresh.report.page import page
 from rayflow.schedule.times import Times
 from tests.notifications.conftest import Cli, Receiver
 from tests.refresh.conftest import DAYS, Nightly

@@ -13,7 +13,7 @@ from rayflow import job
 from rayflow.config import load_config
 from rayflow.errors import ConfigError
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.refresh.recipe import settings_of
+from rayflow.refresh.table.recipe import settings_of
 from rayflow.report.run_report import report
 from rayflow.selection.beta import estimate
 from rayflow.tools.diagnose.read import diagnose_run

@@ -29,8 +29,8 @@ from rayflow.pipeline.stages.score import GivenScoreStage, ScoreStage
 from rayflow.report import evaluation_report
 from rayflow.report.criteria import criteria_sections
 from tests.pipeline.helpers import run_data, tables, with_settings
+from tests.rewards.judge.test_reward import PLEASE
 from tests.rewards.judges import TEXT, TextJudge
-from tests.rewards.test_judge import PLEASE
 
 RATED = {"kind": "judge", "judge": TEXT, "num_samples": 1, "store_rationales": True}
 LOCAL = {"kind": "judge", "judge": {"kind": "engine", "model": "fake", "engine": {"kind": "fake"}}}

@@ -13,7 +13,7 @@ from rayflow.config import PromptSource, RunConfig
 from rayflow.core.rows import Example, Prompt
 from rayflow.core.schema import from_table
 from rayflow.errors import ArtifactError, DataError, StageError
-from rayflow.pipeline.stage_progress import StageCount
+from rayflow.pipeline.progress.stage import StageCount
 from rayflow.pipeline.stages.base import StageContext
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.sources.read import read

@@ -18,12 +18,12 @@ from rayflow.cli.app import app
 from rayflow.cluster.job_server import Job
 from rayflow.config import RunConfig
 from rayflow.errors import ArtifactError, JobError
-from rayflow.pipeline import status_file
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.progress import status_file
+from rayflow.pipeline.progress.status_file import PROGRESS, StageStatus, note_lost_node, published
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.status import read_status
-from rayflow.pipeline.status_file import PROGRESS, StageStatus, note_lost_node, published
 from rayflow.runtime.processes import this_process
 from rayflow.storage.lease import Lease
 from tests.pipeline.helpers import run_data, with_settings

@@ -135,7 +135,7 @@ def test_a_second_run_computes_nothing_and_a_changed_field_is_named(runs):
 
 
 def test_a_stopped_training_goes_on_with_the_same_history(runs, tmp_path, monkeypatch):
-    from rayflow.pipeline.progress import StepProgress
+    from rayflow.pipeline.progress.monitor import StepProgress
 
     settings, plan = runs["classifier"]
     whole = read_metrics(plan.artifacts["train"].folder / "metrics.jsonl")

@@ -17,7 +17,7 @@ from rayflow.config import load_config
 from rayflow.config.refresh import RefreshConfig
 from rayflow.refresh import commands
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.table.delta import PreferenceTable
 from tests.refresh.engines import asked
 
 DAYS = [f"2026-11-{day:02d}" for day in range(1, 29)]

@@ -19,7 +19,7 @@ from rich.console import Console
 from rayflow.config import load_config
 from rayflow.config.refresh import RefreshConfig
 from rayflow.refresh import commands
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.table.delta import PreferenceTable
 
 CHANGES = {"os.rename", "os.link", "os.remove"}
 

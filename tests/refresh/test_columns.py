@@ -12,8 +12,8 @@ from rich.console import Console
 from rayflow.config import PromptSource
 from rayflow.core.rows import Prompt
 from rayflow.refresh import commands
-from rayflow.refresh.changes import KnownRow
-from rayflow.refresh.recipe import columns_digest
+from rayflow.refresh.table.changes import KnownRow
+from rayflow.refresh.table.recipe import columns_digest
 from rayflow.rewards.verifiers.base import RIGHT, WRONG, Verifier, VerifierOptions
 from rayflow.sources.read import read
 from tests.refresh.conftest import DAYS, Nightly

@@ -17,7 +17,7 @@ import pytest
 
 from rayflow.errors import ArtifactError, BusyError, LeaseError
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.runtime.processes import is_gone, this_process
 from rayflow.storage import lease as lease_module
 from rayflow.storage.files import create_json, read_json, write_json

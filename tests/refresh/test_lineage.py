@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from rayflow.cli.app import app
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.recipe import recipe_of
+from rayflow.refresh.table.recipe import recipe_of
 from rayflow.tools.lineage import trace_row
 from tests.refresh.conftest import DAYS, Nightly
 

@@ -13,7 +13,7 @@ from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.refresh import commands
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.recipe import data_plan
+from rayflow.refresh.table.recipe import data_plan
 from rayflow.storage.files import read_json
 from tests.pipeline.conftest import cheerful
 from tests.refresh.conftest import DAYS, Nightly
@@ -159,7 +159,7 @@ def test_a_policy_may_be_an_adapter_that_nobody_trains_on(
 def test_a_day_goes_on_when_its_policy_was_moved(
     nightly: Nightly, tiny_model: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from rayflow.refresh.table import PreferenceTable
+    from rayflow.refresh.table.delta import PreferenceTable
 
     model = shutil.copytree(tiny_model, nightly.folder / "before")
     with monkeypatch.context() as patch:
@@ -310,7 +310,7 @@ def test_a_dry_run_says_what_would_be_done_and_leaves_nothing(nightly: Nightly) 
 def test_the_run_of_an_unfinished_day_is_given_up_when_its_rows_would_be_others(
     nightly: Nightly, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from rayflow.refresh.table import PreferenceTable
+    from rayflow.refresh.table.delta import PreferenceTable
 
     with monkeypatch.context() as patch:
         patch.setattr(PreferenceTable, "replace", lambda *_: (_ for _ in ()).throw(OSError("no space")))

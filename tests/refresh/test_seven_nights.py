@@ -20,8 +20,8 @@ from rayflow.cli.app import main
 from rayflow.losses.sigmoid_norm import SigmoidNorm
 from rayflow.refresh import history
 from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.model.serving import read_pointer
 from rayflow.refresh.night import run_night
-from rayflow.refresh.serving import read_pointer
 from tests.notifications.conftest import NOTIFY, Receiver, receiver  # noqa: F401
 from tests.refresh.conftest import DAYS, Nightly
 

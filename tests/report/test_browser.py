@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from rayflow.refresh.report import write_refresh_report
+from rayflow.refresh.report.page import write_refresh_report
 from rayflow.report.run_report import write_report
 from rayflow.study.page import write as write_study
 from rayflow.tools.diagnose.page import write_diagnosis
-from tests.refresh import test_report as refresh
+from tests.refresh.report import test_page as refresh
 from tests.report import report_example as example
 from tests.study import example as study
 from tests.tools.diagnose import test_page as diagnosis

@@ -71,7 +71,10 @@ def write_data(folder: Path) -> None:
     preferences = ({"prompt": f"review {i}:", "chosen": " a joy", "rejected": " so dull"} for i in range(12))
     _write_lines(folder / "preferences.jsonl", preferences)
     (folder / "questions.csv").write_text("question;topic\nstory 0.1;a\nwhy so dull;b\nwhy a joy;c\nwhy;d\n")
-    sums = ({"question": f"What is {i} + 1?", "extra_info": {"gold": str(i + 1)}, "level": i % 3} for i in range(6))
+    sums = (
+        {"question": f"What is {i} + 1?", "extra_info": {"gold": str(i + 1)}, "level": i % 3}
+        for i in range(6)
+    )
     _write_lines(folder / "sums.jsonl", sums)
     for number, day in enumerate(DAYS):
         _write_lines(folder / f"{day}.jsonl", ({"prompt": f"story {number}.{i}"} for i in range(4)))
@@ -166,7 +169,9 @@ def store_since_b232e47e(user: User) -> None:
         user.calls("refresh", "promoted.yaml", "--date", day)
     with ray_head(token=None) as head:
         script = [sys.executable, "operator_script.py", head.url, "operator_script.json"]
-        subprocess.run(script, cwd=user.folder, env=user.environment | {"RAY_AUTH_MODE": "disabled"}, check=True)
+        subprocess.run(
+            script, cwd=user.folder, env=user.environment | {"RAY_AUTH_MODE": "disabled"}, check=True
+        )
 
 
 def pack(folder: Path, archive: Path) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.table.delta import PreferenceTable
 from tests.stored.conftest import User
 
 JOBS = ("finished", "finished-evaluation", "killed-sampling", "killed-training", "killed-on-ray", "reward")

@@ -11,7 +11,8 @@ import pytest
 
 from rayflow.core import registry
 from rayflow.core.compatibility import Earlier
-from rayflow.refresh import execute, table
+from rayflow.refresh import execute
+from rayflow.refresh.table import delta as table
 from rayflow.schedule import ledger
 from rayflow.selection.rejection import RejectionSampling
 from rayflow.storage import artifact

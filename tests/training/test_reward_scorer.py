@@ -21,7 +21,7 @@ from transformers import (
 from rayflow.core.rows import Prompt
 from rayflow.errors import ModelError
 from rayflow.models.chat.template import prompt_token_ids, response_token_ids
-from rayflow.rewards.classifier import ClassifierReward
+from rayflow.rewards.classifier.reward import ClassifierReward
 from rayflow.training.backends.base import write_model
 from rayflow.training.backends.single import PlainBackend
 from rayflow.training.checkpoints import FolderStore
@@ -149,7 +149,7 @@ def test_a_cut_response_is_judged_without_the_end_that_training_never_saw(
         logits = staticmethod(lambda texts, token_type_ids: alone(texts)[:, None])
 
     if reader == "whole texts":
-        monkeypatch.setattr("rayflow.rewards.classifier.why_not_shared", lambda *_: "a test's wish")
+        monkeypatch.setattr("rayflow.rewards.classifier.reward.why_not_shared", lambda *_: "a test's wish")
     options = ClassifierReward.Config(model=str(tmp_path / "reward"), backend="transformers")
     reward = ClassifierReward(options)
     reward.setup()

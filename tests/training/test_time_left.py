@@ -5,7 +5,7 @@ import numpy as np
 import pytest
 from rich.console import Console
 
-from rayflow.pipeline.progress import StepProgress
+from rayflow.pipeline.progress.monitor import StepProgress
 from rayflow.training.backends.single import PlainBackend
 from rayflow.training.checkpoints import FolderStore
 from rayflow.training.loop import train

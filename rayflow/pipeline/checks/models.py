@@ -29,7 +29,7 @@ from rayflow.models.vllm.lora import adapter_arguments
 from rayflow.pipeline.plan import SOURCE_PREFIX, Plan
 from rayflow.pipeline.reencoding import same_tokens
 from rayflow.rewards.base import close_reward, missing_eos_penalty, reward_needs
-from rayflow.rewards.classifier import ClassifierReward
+from rayflow.rewards.classifier.reward import ClassifierReward
 from rayflow.rewards.ranker import RankerReward
 from rayflow.sources.survey import Survey
 from rayflow.storage.files import read_json

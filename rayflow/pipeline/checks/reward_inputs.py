@@ -27,11 +27,11 @@ from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.rubric import engines_of
 from rayflow.rewards.base import reward_needs
 from rayflow.rewards.by_task import ByTaskReward
-from rayflow.rewards.classifier import ClassifierReward
-from rayflow.rewards.classifier_head import label_index
-from rayflow.rewards.input_encoder import PROBE, InputEncoder
-from rayflow.rewards.input_format import DESCRIPTIONS, detect_format, trained_by_rayflow
-from rayflow.rewards.judge import JudgeReward
+from rayflow.rewards.classifier.head import label_index
+from rayflow.rewards.classifier.input_encoder import PROBE, InputEncoder
+from rayflow.rewards.classifier.input_format import DESCRIPTIONS, detect_format, trained_by_rayflow
+from rayflow.rewards.classifier.reward import ClassifierReward
+from rayflow.rewards.judge.reward import JudgeReward
 from rayflow.sources.columns.conversations import is_templated
 from rayflow.storage.files import read_json
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.stage_progress import StageCount
+from rayflow.pipeline.progress.stage import StageCount
 from rayflow.pipeline.stages.base import ShardStage
 from rayflow.sources.read import DROPPED
 from rayflow.storage.artifact import Artifact

@@ -21,7 +21,7 @@ from rayflow.pipeline.checks.models import check_served
 from rayflow.pipeline.stages.base import failure_of
 from rayflow.rewards.base import reward_needs
 from rayflow.rewards.by_task import ByTaskReward
-from rayflow.rewards.judge import MISSING, Assessment, JudgeReward
+from rayflow.rewards.judge.reward import MISSING, Assessment, JudgeReward
 from rayflow.runtime.native_libs import lacking
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.paths import as_place

@@ -47,7 +47,7 @@ from rayflow.pipeline.stages.rubric import (
     missing_answer,
 )
 from rayflow.rewards.base import NO_ANSWER, Reward, RewardNeeds, Scoring, close_reward, reward_needs, scored
-from rayflow.rewards.judge import recorded_assessments
+from rayflow.rewards.judge.reward import recorded_assessments
 from rayflow.runtime.activity import counted_call
 from rayflow.runtime.coroutines import exclusive_unless_waiting, gather_or_cancel
 from rayflow.runtime.hardware import gpu_to_itself

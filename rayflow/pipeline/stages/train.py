@@ -22,7 +22,7 @@ from rayflow.losses.base import Needs, needs
 from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import read_config
 from rayflow.pipeline.checks.models import check_training, check_whole
-from rayflow.pipeline.progress import StepProgress
+from rayflow.pipeline.progress.monitor import StepProgress
 from rayflow.pipeline.stages.base import CheckContext, Resources, StageContext, WholeStage, read_rows
 from rayflow.pipeline.stages.pair import NO_PAIRS
 from rayflow.pipeline.stages.reference import PairedTokens, places_in_pairs

@@ -24,7 +24,7 @@ from rayflow.pipeline.stages.reward_model import name_of
 from rayflow.pipeline.stages.side_by_side import SideBySideStage
 from rayflow.rewards.base import close_reward, judged, reward_needs
 from rayflow.rewards.calls import has_judge, reward_calls
-from rayflow.rewards.judge import JudgeReward
+from rayflow.rewards.judge.reward import JudgeReward
 from rayflow.runtime.coroutines import LoopThread, exclusive_unless_waiting
 from rayflow.tools.check_judge.pairs import MAX_PAIRS, PairResult
 from rayflow.tools.check_judge.settings import CheckSettings

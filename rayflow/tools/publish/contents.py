@@ -22,9 +22,9 @@ from rayflow.pipeline.run_dir import last_round, run_name, stored_config
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import pair_schema, trl_rows
 from rayflow.refresh.commands import chosen_version
-from rayflow.refresh.export import export
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table import PreferenceTable
+from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.refresh.table.export import export
 from rayflow.report.data_set import CARD, write_data_set
 from rayflow.report.markdown import escape_markdown
 from rayflow.report.page import data_name, model_name, title_of

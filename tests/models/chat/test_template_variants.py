@@ -6,7 +6,7 @@ import pytest
 
 from rayflow.errors import DataError, ModelError
 from rayflow.models.chat.template import ChatOptions, compared_token_ids, response_token_ids
-from rayflow.rewards.input_encoder import InputEncoder
+from rayflow.rewards.classifier.input_encoder import InputEncoder
 from tests.models.chat.tokenizers import CHAT, byte_level, decoded, encoded, sentence_piece
 
 

@@ -17,7 +17,7 @@ from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import DataError
 from rayflow.pipeline.checks import rewards
-from rayflow.rewards import classifier as classifier_module
+from rayflow.rewards.classifier import reward as classifier_module
 from tests.rewards.conftest import (  # noqa: F401
     TEMPLATE,
     chat_model,

@@ -13,7 +13,11 @@ import rayflow
 
 def score():
     row = {"question": "What is 2 + 3?", "answer": "5", "level": 2}
-    rewards = ("math", {"kind": "exact", "extraction": "marked"}, {"kind": "function", "function": "guesser:by_level"})
+    rewards = (
+        "math",
+        {"kind": "exact", "extraction": "marked"},
+        {"kind": "function", "function": "guesser:by_level"},
+    )
     return {
         "rewards": [rayflow.score(reward, row, ["#### 5", "#### 6"]).tolist() for reward in rewards],
         "without_gold": math.isnan(rayflow.score("math", {"question": "Why?"}, ["#### 5"])[0]),
@@ -31,11 +35,22 @@ def refresh():
 
 def submit(address):
     compute = {"runner": "ray", "shard_size": 2, "sample": {"num_cpus": 1}, "score": {"num_cpus": 0.25}}
-    changes = {"runs_dir": str(Path("runs").absolute()), "model": str(Path("model").absolute()), "compute": compute}
-    job = rayflow.submit("run.yaml", changes, address=address, name="submitted", until="select", python=sys.executable)
+    changes = {
+        "runs_dir": str(Path("runs").absolute()),
+        "model": str(Path("model").absolute()),
+        "compute": compute,
+    }
+    job = rayflow.submit(
+        "run.yaml", changes, address=address, name="submitted", until="select", python=sys.executable
+    )
     ended = job.wait(timeout=600)
     return {
-        "handle": [isinstance(job, rayflow.SubmittedJob), job.is_new, job.address == address, job.id in job.link],
+        "handle": [
+            isinstance(job, rayflow.SubmittedJob),
+            job.is_new,
+            job.address == address,
+            job.id in job.link,
+        ],
         "ended": [ended.state, ended.finished, ended.exit_code, ended.exit_status],
         "afterwards": [job.status().state, job.cancel().state, "pair" in job.logs()],
         "pairs": rayflow.open(job.root).pairs(["prompt", "chosen", "rejected"]).to_pydict(),
@@ -43,4 +58,6 @@ def submit(address):
 
 
 if __name__ == "__main__":
-    Path(sys.argv[2]).write_text(json.dumps({"score": score(), "refresh": refresh(), "submit": submit(sys.argv[1])}))
+    Path(sys.argv[2]).write_text(
+        json.dumps({"score": score(), "refresh": refresh(), "submit": submit(sys.argv[1])})
+    )

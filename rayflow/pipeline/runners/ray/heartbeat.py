@@ -18,7 +18,7 @@ import rayflow.pipeline.runners.ray.environment  # noqa: F401
 import ray
 from ray.experimental.internal_kv import internal_kv_get_gcs_client
 
-from rayflow.pipeline.worker_activity import HEARTBEATS, Heartbeat
+from rayflow.pipeline.progress.workers import HEARTBEATS, Heartbeat
 from rayflow.runtime.activity import COUNTERS, Activity
 from rayflow.runtime.threads import every
 

@@ -10,7 +10,7 @@ from rayflow.pipeline.runners.ray.environment import warn
 
 import ray
 
-from rayflow.pipeline.status_file import note_lost_node
+from rayflow.pipeline.progress.status_file import note_lost_node
 from rayflow.runtime.threads import every
 from rayflow.storage.paths import Place
 

@@ -30,9 +30,9 @@ from ray.util.metrics import Counter, Gauge, Histogram
 
 from rayflow.core.rows import Accepted, Scores
 from rayflow.errors import STORAGE_ERRORS, StageError
+from rayflow.pipeline.progress.workers import HEARTBEATS
 from rayflow.pipeline.run_dir import run_name
 from rayflow.pipeline.stages.base import ShardWorker, Work
-from rayflow.pipeline.worker_activity import HEARTBEATS
 from rayflow.runtime.signals import interrupt_main_thread
 from rayflow.runtime.threads import every
 from rayflow.storage.artifact import PATCH_PREFIX

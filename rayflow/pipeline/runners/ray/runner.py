@@ -22,6 +22,7 @@ from rayflow.config import ComputeOptions, PoolOptions
 from rayflow.config.run import WorkerRange
 from rayflow.errors import StageError
 from rayflow.pipeline.placement import OTHER_MACHINES, check_groups, machine, shortages
+from rayflow.pipeline.progress.workers import HEARTBEATS
 from rayflow.pipeline.run_dir import run_name
 from rayflow.pipeline.runners.base import Metrics, OnStep
 from rayflow.pipeline.runners.ray.auth import keep_token_private, make_private_token, open_to_others
@@ -34,7 +35,6 @@ from rayflow.pipeline.runners.ray.monitor import (
 )
 from rayflow.pipeline.runners.ray.stream import StreamOptions, run_stream
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
-from rayflow.pipeline.worker_activity import HEARTBEATS
 from rayflow.runtime.hardware import malloc_tunables
 from rayflow.runtime.processes import environment
 from rayflow.runtime.signals import raise_when_terminated

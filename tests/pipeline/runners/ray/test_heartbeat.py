@@ -17,12 +17,12 @@ from rayflow.config import PoolOptions
 from rayflow.errors import StageError
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.placement import machine, shortages
+from rayflow.pipeline.progress.status_file import read_lost_nodes
+from rayflow.pipeline.progress.workers import HEARTBEATS
 from rayflow.pipeline.runners.ray import lost_nodes, monitor
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, heartbeats, listening
 from rayflow.pipeline.runners.ray.runner import _training_progress
 from rayflow.pipeline.stages.score import ScoreStage
-from rayflow.pipeline.status_file import read_lost_nodes
-from rayflow.pipeline.worker_activity import HEARTBEATS
 from rayflow.runtime.activity import count_tokens
 from tests.pipeline.conftest import NUM_PROMPTS, prompt_file, settings  # noqa: F401
 from tests.pipeline.helpers import data_plan, with_settings

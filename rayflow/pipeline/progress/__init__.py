@@ -1,0 +1,1 @@
+"""The progress of running stages: bars, log lines, the time left and the status file."""

@@ -1,0 +1,125 @@
+"""The training of a night: a run of its own over the groups of one version of the table, resumable as any run."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rich.console import Console
+
+from rayflow import job
+from rayflow.config import RunConfig
+from rayflow.config.load import as_settings
+from rayflow.config.refresh import RefreshConfig
+from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.rounds import round_config
+from rayflow.pipeline.user_code.changes import CurrentCode
+from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.retention import remove_groups, training_run
+from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.refresh.table.export import export
+from rayflow.refresh.table.recipe import internal_chat
+from rayflow.report.data_set import CARD
+from rayflow.storage.paths import Place, delete_remains
+
+
+class Training:
+    """The run that trains on a version.
+
+    Args:
+        config: the refresh's.
+        folder: the table's.
+        version: which.
+        in_service: the model to compare with, and to start from unless `start_from` is "base"; None without
+            `refresh.promote`.
+    """
+
+    def __init__(
+        self, config: RefreshConfig, folder: RefreshFolder, version: int, in_service: str | None = None
+    ) -> None:
+        self._folder, self._version, self._redoes = folder, version, in_service is not None
+        if in_service is not None and config.refresh.promote is not None:
+            start = in_service if config.refresh.promote.start_from == "service" else config.model
+            evaluate = config.evaluate.model_copy(update={"baseline_model": in_service})
+            config = config.model_copy(update={"model": start, "evaluate": evaluate})
+        self.config = train_config(config, folder, version)
+        # By the plan: another one, say without `train.choose`, may have numbered its training otherwise.
+        self._artifacts = build_run_plan(self.config).artifacts
+
+    @property
+    def model(self) -> Place:
+        """Where the trained model is, or will be."""
+        return self._artifacts["train"].folder / "model"
+
+    @property
+    def is_done(self) -> bool:
+        """Whether this very training has been run to its end. The copy that it reads is there only until then."""
+        code = CurrentCode(self.config.on_code_change)
+        if self._folder.groups(self._version).exists() or not self._artifacts["train"].committed:
+            return False
+        return _ended(self.config) and not any(map(code.changes_in, self._artifacts.values()))
+
+    def run(self, console: Console, retry_failed: bool = False) -> None:
+        """Train, or resume.
+
+        With `refresh.promote` stages of other settings, or of another model in service, are computed again. Without it
+        the run refuses them, as any run does.
+
+        Raises:
+            BusyError: another process is training on this version.
+        """
+        _write(self._folder, self._version)
+        plan = build_run_plan(self.config)
+        stored = (name for name, artifact in plan.artifacts.items() if self._redoes and artifact.exists)
+        outdated = [name for name in stored if plan.artifacts[name].changes(plan.identities[name])]
+        job.run(self.config, console, force=outdated, retry_failed=retry_failed)
+        remove_groups(self._folder, self._version)
+
+
+def train_config(config: RefreshConfig, folder: RefreshFolder, version: int) -> RunConfig:
+    """The run that trains on a version: the refresh's own loss, reference and evaluation, the table's responses."""
+    # "score: always" is any refresh's, whatever its file says; a run on given responses samples nothing to score.
+    data = as_settings(config)
+    del data["refresh"], data["score"]
+    groups = folder.groups(version)
+    data |= {"source": "direct", "select": None, "pair": None}
+    data |= {"name": f"version-{version}", "runs_dir": str(folder.trained), "notify": None}
+    data["prompts"]["train"] = {"path": str(groups / "data"), "layout": {"kind": "groups"}}
+    data["prompts"]["train"]["chat"] = internal_chat(training_run(folder, version))
+    # What the sampler said of its tokens is not in the table: texts are encoded anew, and the reference reads them.
+    data["reference"]["source"] = "recompute"
+    _leave_out_sampling(data, config)
+    run = RunConfig.model_validate(data)
+    # As it is run, and stored: with the overrides of its one round.
+    return round_config(run, 1, run.model)
+
+
+def _leave_out_sampling(data: dict[str, Any], config: RefreshConfig) -> None:
+    """What has drawn the table's responses draws none here; how the policies answer held-out prompts stays."""
+    data["compute"]["sources"] = {}
+    if data["prompts"]["evaluation"] is None and data["train"]["choose"] is None:
+        del data["sample"], data["compute"]["sample"]  # both, for the one may not fit the other's default
+    else:
+        data["sample"] |= {
+            "model": None,
+            "sources": [],
+            "engine": config.policy_engine.model_dump(mode="json"),
+        }
+
+
+def _write(folder: RefreshFolder, version: int) -> None:
+    """The copy that the training reads, if it is not there yet."""
+    groups = folder.groups(version)
+    if not (groups / CARD).exists():
+        delete_remains(groups)
+        try:
+            export(PreferenceTable(folder.table), folder.record(version), groups, "groups")
+        except OSError:
+            if not groups.exists():  # another call was faster, with the same rows
+                raise
+
+
+def _ended(run: RunConfig) -> bool:
+    """Whether this very configuration has been run to its end; another one is the run's own to refuse or to go on."""
+    stored = run.root / "config.yaml"
+    ended = (run.root / "summary.json").exists() and stored.exists()
+    return ended and stored.read_text(encoding="utf-8") == run.to_yaml()

@@ -1,0 +1,418 @@
+"""The page of a refresh of the preference table, and its JSON: filled from the refresh's records, drawn, written."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, fields, replace
+from datetime import UTC, datetime
+from typing import Any
+
+from rayflow.config.refresh import RefreshConfig
+from rayflow.core import formatting as words
+from rayflow.pipeline.plan import Plan
+from rayflow.refresh.folder import RefreshFolder, VersionRecord
+from rayflow.refresh.history import Entry, entries
+from rayflow.refresh.model.serving import read_pointer
+from rayflow.refresh.report import text as night_text
+from rayflow.refresh.report.charts import night_figures
+from rayflow.refresh.report.failing_rows import FailingRows, failing_rows
+from rayflow.refresh.report.nights import Nights
+from rayflow.refresh.report.version_details import Distributions, VersionDetails
+from rayflow.refresh.table.changes import COLUMNS, NEW, PROMPT, Attempt
+from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.refresh.table.gate import Findings, Verdict, Z
+from rayflow.refresh.table.measure import Drawn
+from rayflow.report import plane
+from rayflow.report.charts import Figure, Frame, Layer, Values, overlaid, plain
+from rayflow.report.page import (
+    Card,
+    FailureCount,
+    JobReport,
+    render_template,
+    summary_of,
+    time_card,
+    timing_of,
+    title_of,
+    versions,
+    write_page,
+)
+from rayflow.report.plane import Mark
+from rayflow.report.spend import spend_section
+from rayflow.storage.paths import Place
+
+WHY = {
+    NEW: "computed: new prompt",
+    PROMPT: "computed: the prompt's target changed",
+    COLUMNS: "computed: a column that the reward reads changed",
+    "held back": "computed: its row was held back",
+    "rolled back": "computed: its row was rolled back",
+    "recompute": "recomputed on request",
+}
+PACKAGES = ("deltalake", "datasketch")
+
+MAX_HISTORY = 30
+"""Versions that the page shows."""
+
+
+@dataclass(frozen=True)
+class RefreshOutcome:
+    """What a refresh made.
+
+    Attributes:
+        record: the version.
+        found: what the gate saw.
+        plan: the run that computed it; None if nothing had to be computed.
+        failures: its failed prompts.
+    """
+
+    record: VersionRecord
+    found: Findings
+    plan: Plan | None
+    failures: list[FailureCount]
+
+
+def write_report(config: RefreshConfig, folder: RefreshFolder, made: RefreshOutcome, attempt: Place) -> Place:
+    """Write the version's page into the attempt's folder, and the table's page anew; returns the latter's path."""
+    done = [] if made.plan is None else [a for a in made.plan.artifacts.values() if a.committed]
+    details = VersionDetails(
+        version=made.record.version,
+        reward=title_of(config.reward) if config.reward else "none",
+        rewards=_shown(made.found.rewards),
+        tokens=_shown(made.found.tokens),
+        failing=failing_rows(PreferenceTable(folder.table), made.record.version, made.found),
+        failures=tuple(made.failures),
+        timings=tuple(timing_of(artifact) for artifact in done),
+        config_yaml=config.to_yaml(),
+        versions=versions(PACKAGES),
+    )
+    details.store(folder)
+    write_refresh_report(collect(folder, made.record, details), attempt)
+    return write_table_page(folder, entries(folder))
+
+
+def write_table_page(folder: RefreshFolder, history: Sequence[Entry]) -> Place:
+    """Write the table's own page and summary: its nights, and its newest version if it has one."""
+    nights = Nights(folder.name, folder.root, tuple(history), folder.latest, read_pointer(folder))
+    newest, data = max(folder.states(), default=None), None
+    if newest is not None:
+        data = collect(folder, folder.record(newest), VersionDetails.read(folder, newest))
+    numbers = (
+        content(data) if data else summary_of(JobReport(name=nights.name, created=nights.updated), (), {})
+    )
+    return write_page(folder.root, page(data, nights), nights.summary(numbers))
+
+
+def collect(folder: RefreshFolder, record: VersionRecord, details: VersionDetails) -> RefreshReport:
+    """Everything that the page shows of a version."""
+    promoted, states = folder.promoted(), folder.states()
+    known = {each.name for each in fields(Verdict)}
+    return RefreshReport(
+        name=folder.name,
+        date=record.date,
+        created=datetime.fromtimestamp(record.created, tz=UTC),
+        version=record.version,
+        promoted=record.version in promoted,
+        latest=folder.latest,
+        baseline=record.baseline,
+        policy=record.recipe["policy"],
+        reward=details.reward or record.recipe["reward"],
+        outcome=outcome(record.counts),
+        checks=tuple(Verdict(**{key: each[key] for key in known & each.keys()}) for each in record.verdicts),
+        operation=record.operation,
+        spend=spend_section(Attempt(folder.attempts / record.attempt).run),
+        rewards=details.rewards,
+        tokens=details.tokens,
+        failing=details.failing,
+        history=tuple(
+            replace(past(each, each.version in promoted), state=states.get(each.version))
+            for each in folder.records()
+        ),
+        failures=details.failures,
+        timings=details.timings,
+        config_yaml=details.config_yaml,
+        versions=details.versions or {},
+    )
+
+
+def outcome(counts: dict[str, Any]) -> tuple[tuple[str, int], ...]:
+    """What became of prompts, in the order in which it is decided; nothing that did not happen."""
+    lines = [("read from the data", counts["read"])]
+    lines += [(f"dropped: {reason}", number) for reason, number in counts["dropped"].items()]
+    lines += [
+        ("carried over", counts["carried"]),
+        ("restored from the promoted version", counts["restored"]),
+    ]
+    lines += [
+        (WHY.get(why, f"computed: the {why} changed"), number) for why, number in counts["todo"].items()
+    ]
+    lines += [("of those, failed", counts["failed"]), ("no longer in the data", counts["gone"])]
+    return tuple((what, number) for what, number in lines if number or what == "read from the data")
+
+
+def past(record: VersionRecord, promoted: bool) -> PastVersion:
+    """A line of the history."""
+    whole = record.measures["whole"]
+    mean, error = whole["reward"]["value"], whole["reward"]["error"]
+    ends = (None, None) if mean is None or error is None else (mean - Z * error, mean + Z * error)
+    return PastVersion(
+        version=record.version,
+        date=record.date,
+        rows=whole["rows"],
+        pairs=whole["pairs"],
+        computed=sum(record.counts["todo"].values()),
+        failed=record.counts["failed"],
+        reward=mean,
+        reward_low=ends[0],
+        reward_high=ends[1],
+        promoted=promoted,
+        readable=record.removed is None,
+        reasons=tuple(record.reasons),
+    )
+
+
+def _shown(drawn: Drawn | None) -> Distributions | None:
+    return None if drawn is None else (drawn.before, drawn.after)
+
+
+@dataclass(frozen=True, kw_only=True)
+class PastVersion:
+    """One version in the history.
+
+    Attributes:
+        version, date: which, and the day it was made for.
+        rows, pairs: in it.
+        computed, failed: prompts that its refresh computed, and those of them that failed.
+        reward, reward_low, reward_high: mean reward with its 95% interval; None where unknown.
+        promoted: whether readers have had it.
+        readable: whether its data is still there.
+        reasons: why it was held back.
+        state: see `folder.State`.
+    """
+
+    version: int
+    date: str
+    rows: int
+    pairs: int
+    computed: int
+    failed: int
+    reward: float | None
+    reward_low: float | None
+    reward_high: float | None
+    promoted: bool
+    readable: bool
+    reasons: tuple[str, ...] = ()
+    state: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class RefreshReport(JobReport):
+    """What the page shows.
+
+    Attributes:
+        date: the day it was made for.
+        version: of the table.
+        promoted: whether readers have it.
+        latest: the version that they have; None before the first.
+        baseline: the version it was compared with; None for the first.
+        policy, reward: model and reward.
+        outcome: (what became of prompts, how many), in order.
+        checks: the gate's.
+        rewards, tokens: (baseline or None, this version) distributions; None of an empty table.
+        failing: rows that show why it was held back.
+        history: every version, oldest first.
+        operation: "rollback" or "discard" if an operator made it.
+    """
+
+    date: str
+    version: int
+    promoted: bool
+    latest: int | None
+    baseline: int | None
+    policy: str
+    reward: str
+    outcome: tuple[tuple[str, int], ...]
+    checks: tuple[Verdict, ...]
+    rewards: tuple[Values | None, Values] | None = None
+    tokens: tuple[Values | None, Values] | None = None
+    failing: tuple[FailingRows, ...] = ()
+    history: tuple[PastVersion, ...] = ()
+    operation: str | None = None
+
+    @property
+    def reasons(self) -> tuple[str, ...]:
+        """Why it was held back."""
+        return tuple(check.reason for check in self.checks if not check.passed)
+
+    @property
+    def current(self) -> PastVersion:
+        """This version's own line of the history."""
+        return next(each for each in self.history if each.version == self.version)
+
+
+def write_refresh_report(data: RefreshReport, folder: Place) -> Place:
+    """Write `report.html` and `summary.json`, each whole or not at all; returns the page's path."""
+    return write_page(folder, page(data), content(data))
+
+
+def content(data: RefreshReport) -> dict[str, Any]:
+    """The content of `summary.json`.
+
+    Returns:
+        What `page.summary_of` adds, the fields of `RefreshReport` but distributions and example rows (`outcome` as a
+        mapping), and `reasons`.
+    """
+    common = {"rewards", "tokens", "failing", *(each.name for each in fields(JobReport))}
+    own = {name: value for name, value in asdict(data).items() if name not in common}
+    own |= {"outcome": dict(data.outcome), "reasons": data.reasons}
+    return summary_of(data, (), own)
+
+
+def page(data: RefreshReport | None, nights: Nights | None = None) -> str:
+    """The page of a version as text; with `nights` the table's, which may have no version yet."""
+    values: dict[str, Any] = {"lead": "", "cards": [], "notes": (), "nights": nights}
+    if data is not None:
+        values |= {
+            "data": data,
+            "lead": lead(data),
+            "cards": cards(data),
+            "figures": distributions(data),
+            "history_figures": history(data.history, data.latest),
+            "past": list(reversed(data.history))[:MAX_HISTORY],
+        }
+    if nights is not None:
+        values |= {"lead": nights.lead(values["lead"]), "cards": nights.cards(values["cards"])}
+        values["notes"] = nights.last.warnings if nights.last else ()
+        values |= {"history_figures": [], "night_figures": night_figures(nights.entries), "text": night_text}
+    return render_template("refresh.html.j2", **values)
+
+
+def lead(data: RefreshReport) -> str:
+    """The result in one or two sentences."""
+    rows = f"{words.count(data.current.rows, 'prompt')} and {words.count(data.current.pairs, 'pair')}"
+    if data.promoted:
+        how = "was promoted manually" if data.reasons else "passed every check"
+        how = f"was made by a {data.operation}" if data.operation else how
+        return f"Version {data.version} with {rows} {how} and is what readers get."
+    stays = (
+        "Readers have no version yet." if data.latest is None else f"Readers stay with version {data.latest}."
+    )
+    if data.current.state == "discarded":
+        return f"Version {data.version} with {rows} was discarded. {stays}"
+    checks = words.count(len(data.reasons), "check")
+    return f"Version {data.version} with {rows} was written but not promoted: {checks} failed. {stays}"
+
+
+def cards(data: RefreshReport) -> list[Card]:
+    """The four headline numbers."""
+    now = data.current
+    before = next((each for each in data.history if each.version == data.baseline), None)
+    state = "promoted" if data.promoted else "held back"
+    passed = sum(check.passed for check in data.checks)
+    return [
+        Card(
+            "Prompts",
+            f"{now.rows:,}",
+            before=f"{before.rows:,}" if before else None,
+            detail=f"{words.count(now.pairs, 'pair')}; {now.computed:,} computed by this refresh",
+        ),
+        Card(
+            "Mean reward",
+            words.reward(now.reward),
+            before=words.reward(before.reward) if before else None,
+            detail=f"version {before.version} → {now.version}" if before else "of all candidates",
+        ),
+        Card("Gate", f"{passed} of {len(data.checks)}", detail=f"checks passed; {state}"),
+        time_card(data),
+    ]
+
+
+def distributions(data: RefreshReport) -> list[Figure]:
+    """Rewards and lengths beside those of the last promoted version."""
+    found: list[Figure] = []
+    for values, title, axis, caption, options in (
+        (
+            data.rewards,
+            "Rewards of the candidates",
+            "reward",
+            "Fraction of candidates in each reward bin. The gate compares the two distributions.",
+            {},
+        ),
+        (
+            data.tokens,
+            "Lengths of the candidates",
+            "tokens per response",
+            "A peak at the right edge means responses truncated at the token limit.",
+            {"whole": True},
+        ),
+    ):
+        if values is not None:
+            layers = [Layer("after", f"version {data.version}", values[1])]
+            if values[0] is not None:
+                layers.insert(0, Layer("before", f"version {data.baseline}", values[0]))
+            found += overlaid(title, layers, axis, caption, **options)
+    return found
+
+
+def history(versions: tuple[PastVersion, ...], latest: int | None) -> list[Figure]:
+    """Mean reward and size of every version that is known."""
+    shown = [each for each in versions if each.reward is not None][-MAX_HISTORY:]
+    if len(shown) < 2:
+        return []
+    rewards = [(each.reward, each.reward_low, each.reward_high) for each in shown]
+    rows = [(float(each.rows),) for each in shown]
+    now = next((each for each in shown if each.version == latest), None)
+    return [
+        Figure(
+            "Mean reward by version",
+            _timeline(shown, rewards, "mean reward"),
+            (
+                ("after circle", "promoted", f"now {words.reward(now.reward)}" if now else words.NONE),
+                ("rejected square", "held back", str(sum(not each.promoted for each in shown))),
+            ),
+            "The band is the mean's 95% interval over prompts. Squares were held back: readers never saw them.",
+        ),
+        Figure(
+            "Prompts by version",
+            _timeline(shown, rows, "prompts", from_zero=True),
+            (
+                ("after circle", "promoted", f"now {now.rows:,}" if now else words.NONE),
+                ("rejected square", "held back", ""),
+            ),
+            "A sudden drop means that prompts were removed from the data, or failed.",
+        ),
+    ]
+
+
+def _timeline(
+    shown: list[PastVersion], values: list[tuple[float | None, ...]], name: str, *, from_zero: bool = False
+) -> str:
+    """Points over versions: promoted ones joined by a line, the others beside it."""
+    known = [v for each in values for v in each if v is not None]
+    low, high = (0.0, max(known)) if from_zero else (min(known), max(known))
+    room = 0.08 * (high - low) or 0.5 * abs(high) or 0.5
+    frame = Frame((-0.4, len(shown) - 0.6), (low if from_zero else low - room, high + room), 400.0, 226.0)
+    step = max(1, len(shown) // 6)
+    places = [float(i) for i in range(0, len(shown), step)]
+    parts = [
+        frame.axes(
+            "version",
+            x_ticks=places,
+            x_words=lambda at: [str(shown[int(i)].version) for i in at],
+            y_words=plain,
+            y_label=name,
+        )
+    ]
+    good = [(i, v) for i, v in enumerate(values) if shown[i].promoted and v[0] is not None]
+    if len(good) > 1 and all(len(v) == 3 and None not in v for _, v in good):
+        parts.append(
+            plane.band(frame, [i for i, _ in good], [v[1] for _, v in good], [v[2] for _, v in good], "after")
+        )
+    parts.append(plane.line(frame, [(i, v[0]) for i, v in good], "after"))
+    for promoted, style, shape in ((True, "after", "circle"), (False, "rejected", "square")):
+        spots = [
+            Mark(i, v[0], "", f"version {each.version}, {each.date}: {name} {words.number(v[0])}")
+            for i, (each, v) in enumerate(zip(shown, values, strict=True))
+            if each.promoted is promoted and v[0] is not None
+        ]
+        parts.append(plane.marks(frame, spots, style, shape))
+    return frame.wrap("".join(parts), f"{name} of the table's versions")

@@ -1,0 +1,108 @@
+"""A version of the table as files for other tools, one batch of rows in memory at a time.
+
+`trl`: a data set folder in the Hugging Face layout, data/train-*.parquet and a README.md with its YAML, one row per
+pair with `prompt`, `chosen`, `rejected`, their scores and how they ended. `groups`: the same folder with one row per
+prompt, its target, responses, pairs and scores together. rayflow's own layouts of these names read both back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import Any
+
+import pyarrow as pa
+
+from rayflow.errors import ConfigError, DataError
+from rayflow.models.chat.template import ChatOptions
+from rayflow.pipeline.trl_export import MESSAGES, as_group, as_shown, trl_pair
+from rayflow.refresh.folder import VersionRecord
+from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.report.data_set import CARD, write_data_set
+from rayflow.sources.layouts.fields import ENDINGS, SCORES
+from rayflow.sources.metadata import EXPORTED
+from rayflow.storage.paths import Place, new_folder
+
+FORMATS = ("trl", "groups")
+_READ = (
+    "prompt_id",
+    "prompt",
+    "messages",
+    "target",
+    "metadata",
+    "responses",
+    "thoughts",
+    "finish_reasons",
+    "rewards",
+    "accepted",
+    "pairs",
+    "margins",
+    "date",
+    "policy",
+)
+
+
+def export(table: PreferenceTable, record: VersionRecord, folder: Place, format: str) -> int:
+    """Write a version to a folder that does not exist yet; returns how many rows.
+
+    Raises:
+        ConfigError: an unknown format, a folder that is not empty, or prompts of both forms, which do not fit one
+            table.
+        DataError: the version has nothing to export.
+    """
+    if format not in FORMATS:
+        raise ConfigError(f"Unknown export format '{format}'. Known: {', '.join(FORMATS)}.")
+    if folder.exists() and any(folder.iterdir()):
+        raise ConfigError(f"{folder} is not empty; give a new directory.")
+    sampling = record.settings.get("sampling", {}).get("sample", {})
+    chat = ChatOptions.model_validate(sampling.get("chat", {}))
+    rows = (
+        as_shown(row, chat) for batch in table.batches(record.version, _READ) for row in batch.to_pylist()
+    )
+    made = (each for row in rows for each in (_pairs(row) if format == "trl" else as_group(row)))
+    first = next(made, None)
+    if first is None:
+        what = "pairs" if format == "trl" else "responses"
+        raise DataError(f"Version {record.version} has no {what} to export.")
+    schema = _schema(first, format)
+    if format == "groups" and _has_metadata(table, record.version):
+        schema = schema.append(pa.field(EXPORTED, pa.string()))
+    with new_folder(folder, last=(CARD,)) as pending:
+        return write_data_set(chain([first], made), schema, pending, _words(record))
+
+
+def _has_metadata(table: PreferenceTable, version: int) -> bool:
+    return any(any(batch.column("metadata").to_pylist()) for batch in table.batches(version, ["metadata"]))
+
+
+def _pairs(row: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    origin = {name: row[name] for name in ("prompt_id", "policy", "date")}
+    for (chosen, rejected), margin in zip(row["pairs"], row["margins"], strict=True):
+        yield {**trl_pair(row, chosen, rejected), "margin": margin, **origin}
+
+
+def _schema(first: dict[str, Any], format: str) -> pa.Schema:
+    text = pa.string() if isinstance(first["prompt"], str) else MESSAGES
+    if format == "groups":
+        lists = {
+            "responses": pa.string(),
+            "finish_reasons": pa.string(),
+            "pairs": pa.list_(pa.int32()),
+            "scores": pa.float64(),
+        }
+        fields = [("prompt", text), ("target", pa.string())]
+        fields += [(name, pa.list_(kind)) for name, kind in lists.items()]
+        return pa.schema([*fields, ("prompt_id", pa.string())])
+    texts = [(name, text) for name in ("prompt", "chosen", "rejected")]
+    endings = [(name, pa.string()) for name in ENDINGS]
+    scores = [(name, pa.float64()) for name in (*SCORES, "margin")]
+    origin = [(name, pa.string()) for name in ("pair_id", "prompt_id", "policy", "date")]
+    return pa.schema([*texts, *endings, *scores, *origin])
+
+
+def _words(record: VersionRecord) -> str:
+    return (
+        f"Preferences made by rayflow: version {record.version} of its table, refreshed on {record.date}. "
+        f"Responses are samples of `{record.recipe['policy']}`; the reward's fingerprint is "
+        f"`{record.recipe['reward']}`."
+    )

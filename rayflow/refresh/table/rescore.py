@@ -1,0 +1,88 @@
+"""Whether the reward still gives what it gave: some promoted responses are scored again.
+
+Drift alone cannot tell a better model from a broken reward. The same responses can: only the reward differs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any
+
+import numpy as np
+import pyarrow.compute as pc
+from rich.console import Console
+
+from rayflow.config.refresh import RefreshConfig
+from rayflow.core.rows import Prompt, Scores
+from rayflow.core.schema import schema_of
+from rayflow.errors import StageError
+from rayflow.pipeline.execute import Pipeline, make_runner
+from rayflow.pipeline.stages.base import read_rows
+from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.refresh.table.recipe import data_plan
+from rayflow.refresh.table.stored_samples import SAMPLE_COLUMNS, candidates_of, fill_samples
+from rayflow.refresh.todo import line
+from rayflow.storage.artifact import each_shard
+from rayflow.storage.paths import Place, delete
+
+NUM_PROMPTS = 32
+DIRECTORY = "rescore"
+"""Below an attempt's directory, while the check runs."""
+
+
+def rescored_changes(
+    config: RefreshConfig, table: PreferenceTable, version: int, attempt: Place, console: Console
+) -> np.ndarray:
+    """[prompts] the mean absolute change of a prompt's rewards, for the newest rows of a version.
+
+    Prompts that can no longer be scored are left out.
+    """
+    rows = {row["prompt_id"]: row for row in islice(_newest_rows(table, version), NUM_PROMPTS)}
+    directory = attempt / DIRECTORY
+    delete(directory)  # scores of an interrupted check may be older than the reward
+    directory.mkdir(parents=True)
+    todo = directory / "todo.jsonl"
+    todo.write_text("".join(line(_prompt(row)) for row in rows.values()), encoding="utf-8")
+    console.print(f"Checking the reward: {len(rows)} prompts of version {version} are scored again.")
+    plan = data_plan(config, directory / "run", todo)
+    pipeline = Pipeline(plan, make_runner(plan.config), Console(quiet=True), paid_by=attempt / "run")
+
+    def responses(stage: SampleStage, wanted: set[str]) -> list[list[Any]]:
+        return [[candidates_of(rows[key], stage) for key in sorted(wanted)]]
+
+    pipeline.run(only=["prompts"])
+    fill_samples(plan, responses)
+    scores, changes = plan.artifacts["score"], []
+    try:
+        pipeline.run(only=["prompts", "sample", "score"])
+    except StageError:
+        if not scores.exists or not any(scores.shards.failures()):  # the machines', not the reward's
+            raise
+    for index in each_shard([scores]) if scores.committed else ():
+        for scored in read_rows([scores], index, Scores):
+            stored = np.array(rows[scored.prompt_id]["rewards"][: len(scored.rewards)])
+            changes.append(np.abs(scored.rewards[: len(stored)] - stored).mean())
+    delete(directory)
+    return np.array(changes)
+
+
+def _newest_rows(table: PreferenceTable, version: int) -> Iterator[dict[str, Any]]:
+    """Of the latest day: after a person has promoted rows of a changed reward, those are the standard."""
+    dates = {
+        day for batch in table.batches(version, ["date"]) for day in batch.column("date").unique().to_pylist()
+    }
+    columns = dict.fromkeys([*schema_of(Prompt).names, *SAMPLE_COLUMNS, "rewards"])
+    for batch in table.batches(version, columns, pc.field("date") == max(dates)):
+        yield from batch.slice(0, NUM_PROMPTS).to_pylist()
+
+
+def _prompt(row: dict[str, Any]) -> Prompt:
+    return Prompt(
+        prompt_id=row["prompt_id"],
+        prompt=row["prompt"],
+        messages=tuple(row["messages"] or ()),
+        target=row["target"],
+        metadata=row["metadata"] or "",
+    )

@@ -1,0 +1,136 @@
+"""Responses that a table or an earlier attempt holds, as the sample stage of a new attempt.
+
+The table has the texts and lengths of responses, but no token ids. Scoring, selection and pairing need no more. Their
+place is taken by negative ids, which no model accepts.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import fields
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from rayflow.core.rows import Candidates
+from rayflow.core.schema import from_table, to_table
+from rayflow.pipeline.plan import Plan, stored_stages
+from rayflow.pipeline.retry.patch import begin_retry, outdated_rows, prompt_ids, set_outdated_rows
+from rayflow.pipeline.run_dir import open_run
+from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.refresh.table.changes import Attempt, Base
+from rayflow.refresh.table.recipe import Recipe
+from rayflow.storage.artifact import Artifact, as_written
+from rayflow.storage.paths import names_in, scratch
+
+SAMPLE_COLUMNS = ("prompt_id", "responses", "logprobs", "finish_reasons", "seed", "thoughts", "num_tokens")
+
+
+def fill_samples(plan: Plan, rows_for: Callable[[SampleStage, set[str]], Iterable[list[Any]]]) -> int:
+    """Give a run the stored responses to its prompts; the run then samples only the other prompts.
+
+    Args:
+        plan: of the run, whose prompts are finished.
+        rows_for: batches of the stage's rows for some of these prompt ids, each once.
+
+    Returns:
+        The number of prompts that got responses.
+    """
+    stage, prompts = plan.stages["sample"], plan.artifacts["prompts"]
+    assert isinstance(stage, SampleStage)
+    target = as_written(plan.artifacts["sample"])
+    target.code = plan.artifacts["sample"].code
+    if target.committed:
+        return 0
+    with open_run(plan.config), scratch() as directory:
+        target.begin(plan.identities["sample"], prompts.num_shards)
+        shards = {index: prompt_ids(prompts, index) for index in target.pending_shards()}
+        wanted = {each for ids in shards.values() for each in ids}
+        # The rows arrive in another order than the shards have. A mapped file keeps them out of memory.
+        spool, places = str(directory / "samples.arrow"), dict[str, tuple[int, int]]()
+        with pa.ipc.new_file(spool, to_table([], stage.writes).schema) as sink:
+            for number, rows in enumerate(rows_for(stage, wanted)):
+                places |= {row.prompt_id: (number, place) for place, row in enumerate(rows)}
+                sink.write_batch(to_table(rows, stage.writes).to_batches()[0])
+        shards = {index: ids for index, ids in shards.items() if any(each in places for each in ids)}
+        missing = {index: set(ids) - places.keys() for index, ids in shards.items()}
+        if any(missing.values()):
+            begin_retry(plan.config.root)
+            set_outdated_rows(target, outdated_rows(target) | missing)
+        with pa.memory_map(spool) as source:
+            batches = pa.ipc.open_file(source)
+            for index, ids in shards.items():
+                found = (places[each] for each in ids if each in places)
+                parts = [batches.get_batch(number).slice(place, 1) for number, place in found]
+                target.shards.write(index, pa.Table.from_batches(parts).combine_chunks())
+        if not target.pending_shards():  # else its engine would be started for nothing
+            target.commit(time.time(), 0.0)
+    return len(places)
+
+
+def stored_rows(attempt: Attempt, base: Base, stage: SampleStage, wanted: set[str]) -> Iterator[list[Any]]:
+    """Batches of rows that today's policy and sampling settings made. Each of `wanted` is taken once."""
+    left = set(wanted)
+    rows: list[Any]
+    for version in base.reusable if left else ():
+        # A night's prompts are few beside the table's, and a row costs far more as Python objects.
+        is_left = pc.field("prompt_id").isin(pa.array(list(left), pa.string()))
+        for batch in base.table.batches(version, [*SAMPLE_COLUMNS, *attempt.recipe.to_dict()], is_left):
+            rows = [
+                candidates_of(row, stage)
+                for row in batch.to_pylist()
+                if row["prompt_id"] in left and _samples_alike(attempt.recipe, _recipe(row))
+            ]
+            left -= {row.prompt_id for row in rows}
+            yield from filter(None, [rows])
+    for artifact in () if base.is_suspect else _earlier_samples(attempt):
+        for index in sorted(artifact.shards.committed()) if left else ():
+            rows = [
+                row for row in from_table(artifact.shards.read(index), stage.writes) if row.prompt_id in left
+            ]
+            left -= {row.prompt_id for row in rows}
+            yield from filter(None, [rows])
+
+
+def _earlier_samples(attempt: Attempt) -> Iterator[Artifact]:
+    """The sample stages that retention has kept: those of failed rows, and of attempts that were given up."""
+    for name in sorted(names_in(attempt.folder.parent), reverse=True):
+        other = Attempt(attempt.folder.parent / name)
+        stages = stored_stages(other.run).get("sample") if other.name != attempt.name else None
+        if stages and other.plan is not None and _samples_alike(attempt.recipe, other.recipe):
+            yield Artifact(stages[-1])
+
+
+def _recipe(row: dict[str, Any]) -> Recipe:
+    return Recipe(**{each.name: row[each.name] for each in fields(Recipe)})
+
+
+def _samples_alike(one: Recipe, other: Recipe) -> bool:
+    return one.changed_part(other) not in ("policy", "sampling")
+
+
+def candidates_of(row: dict[str, Any], stage: SampleStage) -> Candidates:
+    """The first draw of a table's row. Further draws depend on the rewards, and are made again if they are needed."""
+    n = min(stage.sampling.num_candidates, len(row["responses"]))
+    thoughts = tuple((row["thoughts"] or [""] * n)[:n])
+    # Pairing tells equal thoughts by their ids, so each text gets one id of its own.
+    prefixes = [[-2 - thoughts.index(text)] if text else [] for text in thoughts]
+    lengths = zip(prefixes, row["num_tokens"], strict=False)
+    columns = {
+        "prompt_id": row["prompt_id"],
+        "prompt_token_ids": np.array([-1], np.int32),
+        "responses": tuple(row["responses"][:n]),
+        "token_ids": tuple(np.array(prefix + [-1] * length, np.int32) for prefix, length in lengths),
+        "logprobs": np.array(row["logprobs"][:n], np.float32),
+        "finish_reasons": tuple(row["finish_reasons"][:n]),
+        "seed": row["seed"],
+    }
+    if stage.chat.thoughts:
+        columns |= {"thoughts": thoughts, "thought_tokens": np.array(list(map(len, prefixes)), np.int32)}
+    if stage.origin is not None:
+        columns |= {"origins": (stage.origin.name,) * n, "origin_models": (Path(stage.model).name,) * n}
+    return stage.writes(**columns)  # type: ignore[return-value]

@@ -1,0 +1,1 @@
+"""A reward model with a classification head: its input format and its two backends."""

@@ -1,0 +1,1 @@
+"""An LLM judge as a reward, with or without a rubric."""
