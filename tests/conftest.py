@@ -7,13 +7,14 @@ import os
 import re
 import shutil
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import settings
+
+from tests.rotation import Rotation, days_until_due
 
 settings.register_profile("rayflow", deadline=None)  # a busy machine is slow, not wrong
 settings.load_profile("rayflow")
@@ -41,7 +42,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--no-later-than",
         type=float,
         metavar="TIME",
-        help="skip tests that would begin after this time, in seconds since 1970; each day begins with another test",
+        help="skip tests that would begin after this time, in seconds since 1970; today's tests come first",
     )
 
 
@@ -53,6 +54,8 @@ def pytest_configure(config: pytest.Config) -> None:
     folder = tempfile.mkdtemp(prefix="rayflow-cache-")
     os.environ["XDG_CACHE_HOME"] = folder
     config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
+    if deadline := config.getoption("--no-later-than"):
+        config.pluginmanager.register(Rotation(deadline))
 
 
 @pytest.fixture(autouse=True, scope="session")
@@ -84,38 +87,33 @@ def _queue(file: str) -> str:
     )
 
 
+def _is_quick(config: pytest.Config) -> bool:
+    return "not long" in config.getoption("markexpr")
+
+
 @pytest.hookimpl(optionalhook=True)  # of pytest-xdist
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Real engines and clusters one after the other, and beside them everything else.
+    """In the quick tests, real engines and clusters run one after the other, and beside them everything else.
 
-    Two of them at a time would be too much for two cores, and much of each is waiting for processes to start. xdist's
-    own groups (3.8) are without effect under pytest 9.2, whose items no longer take another name.
+    Nearly all other tests start real processes, so there both cores take any file. xdist's own groups (3.8) are
+    without effect under pytest 9.2, whose items no longer take another name.
     """
     from xdist.scheduler import LoadScopeScheduling
 
     class Queues(LoadScopeScheduling):
         def _split_scope(self, nodeid: str) -> str:
-            return _queue(nodeid.partition("::")[0])
+            file = nodeid.partition("::")[0]
+            if deadline := config.getoption("--no-later-than"):
+                return f"{file} {days_until_due(nodeid, deadline)}"
+            return _queue(file) if _is_quick(config) else file
 
     return Queues(config, log)
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """The longest queue begins at once; in a single process, the quick tests do."""
-    if items and (limit := config.getoption("--no-later-than")):
-        first = int(limit // 86400) * 7 % len(items)
-        items[:] = items[first:] + items[:first]
-        items.sort(key=lambda item: "test_quickstart.py" not in item.nodeid)  # these are never left out
-    if hasattr(config, "workerinput"):
+    if hasattr(config, "workerinput") and _is_quick(config):
         items.sort(key=lambda item: _queue(item.nodeid.partition("::")[0]) != "real")
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Leave out what there is no time for."""
-    limit = item.config.getoption("--no-later-than")
-    if limit and time.time() > limit:
-        pytest.skip("no time was left for it: another day begins with it, or run it by itself")
 
 
 @pytest.fixture(scope="session")

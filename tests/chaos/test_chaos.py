@@ -1,6 +1,6 @@
 """kill -9 of every kind of process at seeded moments: the run ends well, and with the undisturbed run's bytes.
 
-One trial belongs to the normal tests, three to the slow ones; all others are `python -m pytest -m chaos tests/chaos`.
+One trial belongs to the long tests, three to the slow ones; all others are `python -m pytest -m chaos tests/chaos`.
 """
 
 from __future__ import annotations

@@ -10,6 +10,7 @@ import zipfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import numpy as np
 import pyarrow.parquet as pq
 import pytest
 import requests
@@ -26,7 +27,7 @@ from tests.cluster.test_image_layers import thin_venv
 from tests.pipeline.conftest import prompt_file, settings  # noqa: F401
 from tests.pipeline.helpers import run_data, tables
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+pytestmark = pytest.mark.cluster
 
 TOKEN = "a-token-for-tests-5f0c2ad9"
 PLANTED = "planted-secret-83b1e7"
@@ -96,6 +97,7 @@ def job_id(text: str) -> str:
     return re.search(r"(?:Submitted|Already running:) (\S+)", text)[1]
 
 
+@pytest.mark.slow
 def test_a_submitted_run_stores_what_a_local_run_stores(head: Head, run_file, tmp_path: Path) -> None:  # noqa: ANN001
     path = run_file()
     model = yaml.safe_load(path.read_text())["model"]
@@ -127,6 +129,7 @@ def test_a_submitted_run_stores_what_a_local_run_stores(head: Head, run_file, tm
     assert "stored" in head.rayflow("logs", "small").stdout
 
 
+@pytest.mark.slow
 def test_a_running_job_is_found_measured_cancelled_and_gone_on_with(
     head: Head,
     run_file,  # noqa: ANN001
@@ -182,18 +185,37 @@ def value(head: Head, name: str, **labels: str) -> float:
     return sum(float(number) for text, number in found if wanted <= set(text.split(",")))
 
 
+@pytest.mark.engine
 @pytest.mark.trainer
-def test_a_whole_run_trains_and_is_evaluated_on_the_cluster(head: Head, run_file, settings: dict) -> None:  # noqa: ANN001, F811
-    compute = {
-        "shard_size": 5,
-        "sample": {"num_cpus": 0.5},
-        "score": {"num_cpus": 0.25},
-        "train": {"num_workers": 1, "num_cpus": 0.5},
-    }
+@pytest.mark.long
+def test_a_submitted_job_samples_with_vllm_scores_with_a_model_and_trains_under_ray_train(
+    head,
+    run_file,
+    settings,  # noqa: F811
+    tiny_model,
+    tmp_path,
+):
+    import torch
+    from transformers import AutoModelForCausalLM, AutoModelForSequenceClassification, AutoTokenizer
+
+    tokenizer = AutoTokenizer.from_pretrained(tiny_model)
+    torch.manual_seed(0)
+    scorer = AutoModelForSequenceClassification.from_pretrained(tiny_model, num_labels=1)
+    for part in (scorer, tokenizer):
+        part.save_pretrained(tmp_path / "reward-model")
+    engine = {"kind": "vllm", "dtype": "float32", "max_model_len": 256, "kv_cache_gib": 0.25}
     path = run_file(
         "whole",
         prompts={**settings["prompts"], "evaluation": settings["prompts"]["train"]},
-        compute=compute,
+        sample={"engine": engine, "num_candidates": 64, "max_tokens": 12},
+        reward={"kind": "classifier", "model": str(tmp_path / "reward-model"), "dtype": "float32"},
+        select={"kind": "rejection", "beta": 0.2, "num_accepted": 8},
+        compute={
+            "shard_size": 5,
+            "sample": {"num_cpus": 1},
+            "score": {"num_cpus": 0.5},
+            "train": {"num_workers": 1, "num_cpus": 0.5},
+        },
         reference={"precision": "float32"},
         train={"learning_rate": 1e-3, "batch_size": 5, "precision": "float32"},
         evaluate={"num_samples": 2, "num_resamples": 100},
@@ -201,12 +223,23 @@ def test_a_whole_run_trains_and_is_evaluated_on_the_cluster(head: Head, run_file
     done = head.rayflow("submit", path, "--python", sys.executable, "--follow")
     assert done.returncode == 0, done.stdout + done.stderr
     plan = build_run_plan(RunConfig.model_validate(yaml.safe_load(path.read_text())))
-    assert plan.artifacts["train"].manifest().extra["num_steps"] == 2
-    assert (plan.artifacts["train"].folder / "model" / "model.safetensors").exists()
-    summary = json.loads((plan.config.root / "summary.json").read_text())
+    root, stored, train = plan.config.root, tables(plan), plan.artifacts["train"]
+    for stage in ("sample", "score"):
+        assert list((root / "logs").glob(f"{stage}-*.log")), f"{stage} ran in no actor of Ray Data"
+    assert (train.folder / "logs" / "worker-0.log").exists() and not list(root.glob("logs/resident-*"))
+    assert len(stored["score"]) == 10
+    for scored, selected in zip(stored["score"], stored["select"], strict=True):
+        rewards = np.array(scored["rewards"])
+        assert (len(rewards), len(selected["accepted"])) == (64, 8)
+        assert rewards[selected["accepted"]].mean() > rewards.mean()
+    assert train.manifest().extra["num_steps"] == 2
+    trained, start = map(AutoModelForCausalLM.from_pretrained, (train.folder / "model", tiny_model))
+    assert not trained.lm_head.weight.equal(start.lm_head.weight)
+    summary = json.loads((root / "summary.json").read_text())
     assert summary["missing"] == [] and summary["evaluation"]["num_prompts"] == 10
 
 
+@pytest.mark.slow
 def test_a_submitted_refresh_promotes_a_version(head: Head, run_file) -> None:  # noqa: ANN001
     path = run_file("nightly", refresh={})
     done = head.rayflow("submit", path, "--python", sys.executable, "--follow")
@@ -216,6 +249,7 @@ def test_a_submitted_refresh_promotes_a_version(head: Head, run_file) -> None:  
     assert folder.latest is not None and PreferenceTable(folder.table).num_rows(folder.latest) == 10
 
 
+@pytest.mark.slow
 def test_a_job_that_fails_ends_the_waiting_command_with_its_code(head: Head, run_file) -> None:  # noqa: ANN001
     done = until_pairs(head, run_file("lacking"), "--cluster-env", "NO_SUCH_SECRET", "--wait")
     assert done.returncode == 1 and "FAILED" in done.stdout
@@ -223,6 +257,7 @@ def test_a_job_that_fails_ends_the_waiting_command_with_its_code(head: Head, run
     assert "needs the environment variable NO_SUCH_SECRET" in told and "exit code 1" in told
 
 
+@pytest.mark.slow
 def test_without_a_token_no_secret_is_sent(head: Head, run_file) -> None:  # noqa: ANN001
     done = until_pairs(head, run_file("secret"), "--env", "MY_SECRET", MY_SECRET=PLANTED)
     assert done.returncode == 1 and "--cluster-env MY_SECRET" in done.stderr
@@ -230,11 +265,13 @@ def test_without_a_token_no_secret_is_sent(head: Head, run_file) -> None:  # noq
     assert is_open(head.url) and warnings_for(head.url) == []  # open, but nobody else can reach it
 
 
+@pytest.mark.slow
 def test_an_unknown_job_is_a_sentence(head: Head) -> None:
     done = head.rayflow("status", "nothing-1")
     assert done.returncode == 1 and done.stderr.startswith("Error: No job 'nothing-1'")
 
 
+@pytest.mark.slow
 def test_with_a_secret_names_travel_sealed_and_are_nowhere_to_be_read(run_file, tmp_path: Path) -> None:  # noqa: ANN001
     (tmp_path / "code").mkdir()
     (tmp_path / "code" / "secret_reward.py").write_text(REWARD)
@@ -291,6 +328,7 @@ def write_wheel(path: Path) -> None:
         wheel.writestr(f"{info}/RECORD", "")
 
 
+@pytest.mark.slow
 def test_files_and_a_wheel_reach_the_workers_and_edited_code_is_refused(
     settings: dict,  # noqa: F811
     tmp_path: Path,

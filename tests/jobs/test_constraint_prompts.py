@@ -13,6 +13,7 @@ from rayflow.rewards.verifiers.constraints import ConstraintsVerifier
 from rayflow.rewards.verifiers.ifeval import CHECKS
 from rayflow.sources.options import PromptSource
 from rayflow.sources.read import read
+from tests.public_data import public_file
 
 PROMPTS = Path(__file__).parents[2] / "jobs" / "prompts"
 MADE = runpy.run_path(str(PROMPTS / "make_constraints.py"))
@@ -58,9 +59,7 @@ def test_the_splits_share_no_topic_request_or_wording():
 
 
 def test_no_six_words_in_a_row_are_ifevals():
-    path = PROMPTS.parents[2] / "shared" / "data" / "benchmarks" / "ifeval.jsonl.gz"
-    if not path.exists():
-        pytest.skip("IFEval is not beside the checkout")
+    path = public_file("ifeval")
 
     def runs(source):
         texts = (

@@ -14,10 +14,10 @@ from rayflow.core.options import build
 from rayflow.pipeline.rounds import checked_rounds
 from rayflow.rewards.base import scored
 from rayflow.sources.read import read_row
+from tests.public_data import public_file
 
 ROOT = Path(__file__).parents[2]
 STUDY = ROOT / "jobs" / "studies" / "ifeval"
-IFEVAL = ROOT.parent / "shared" / "data" / "benchmarks" / "ifeval.jsonl.gz"
 
 
 @pytest.fixture(autouse=True)
@@ -55,10 +55,9 @@ def test_shuffled_rewards_keep_their_mean_and_say_nothing_about_the_response(num
     assert rewards[~is_right].mean() == pytest.approx(0.25, abs=0.1)
 
 
-@pytest.mark.skipif(not IFEVAL.exists(), reason="IFEval is not beside the checkout")
 def test_the_tables_are_those_of_the_stored_responses():
     script = runpy.run_path(str(STUDY / "score.py"))
-    prompts = script["load_prompts"](str(IFEVAL))
+    prompts = script["load_prompts"](str(public_file("ifeval")))
     responses = script["load_responses"](prompts)
     verdicts = {model: script["own_verdicts"](prompts, each) for model, each in responses.items()}
     met = {model: script["by_kind"](prompts, each) for model, each in verdicts.items()}

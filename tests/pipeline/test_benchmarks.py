@@ -31,11 +31,11 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.sources.read import read
+from tests.public_data import public_file
 from tests.readme import block
 from tests.refresh.conftest import Nightly
 from tests.sources.files.hub_server import hub
 
-PUBLISHED = Path(__file__).parents[3] / "shared" / "data" / "benchmarks"
 BEFORE, AFTER = "1100000011", "1011111011"
 """Which of ten sums each model gets right."""
 
@@ -301,12 +301,11 @@ def test_a_preset_reads_its_config_and_split_from_the_hub(tmp_path: Path) -> Non
     assert done.stdout.decode().strip() == "['main test?']"
 
 
-@pytest.mark.skipif(not PUBLISHED.is_dir(), reason="the published datasets are not in the repository")
 @pytest.mark.parametrize(
     ("name", "count"), [("ifeval", 541), ("gsm8k", 1319), ("math500", 500), ("humaneval", 164), ("mbpp", 500)]
 )
 def test_presets_ask_every_published_question(configured: Callable, name: str, count: int) -> None:
-    path = PUBLISHED / f"{name.replace('gsm8k', 'gsm8k-test')}.jsonl.gz"
+    path = public_file(name.replace("gsm8k", "gsm8k-test"))
     stage = build_run_plan(configured({"name": name, "path": str(path)})).stages[f"bench-{name}-prompts"]
     assert sum(isinstance(row, Prompt) and bool(row.messages) for row in stage.read()) == count
 

@@ -103,7 +103,7 @@ def configure(nightly: Nightly, model: str) -> None:
     nightly.path.write_text(yaml.safe_dump(settings))
 
 
-@pytest.mark.slow
+@pytest.mark.long
 def test_seven_nights(
     nightly: Nightly,
     tiny_model: str,

@@ -13,9 +13,9 @@ from rayflow.config import PromptSource
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import DataError
 from rayflow.sources.read import read, read_row
+from tests.public_data import public_file
 from tests.sources.test_metadata import written
 
-DATA = Path(__file__).parents[3] / "shared" / "data" / "benchmarks"
 IFEVAL = {
     "key": 1,
     "prompt": "Describe a pond, without commas.",
@@ -162,8 +162,7 @@ def test_a_benchmark_without_a_usable_row_is_an_error(tmp_path: Path) -> None:
     + [("mt-bench-questions", 80)],
 )
 def test_every_published_row_is_one_question_of_a_user(name: str, size: int) -> None:
-    if not (path := DATA / f"{name}.jsonl.gz").exists():
-        pytest.skip("the public data is not here")
+    path = public_file(name)
     rows = list(read(PromptSource(path=str(path)), Prompt))
     assert [[turn["role"] for turn in row.messages] for row in rows] == [["user"]] * size
 

@@ -112,8 +112,8 @@ def store(user: User) -> None:
     """One of each thing that rayflow stores."""
     user.calls("run", "run.yaml")
     user.calls("evaluate", "runs/finished", "--set", "interval.num_resamples=100")
-    user.calls("run", "run.yaml", "--set", "name=killed-sampling", killed_at="sampled:2")
-    killer = ("--set", "track=parts:Killer")
+    killer = ("--set", "track=parts:Killer")  # rewards have their own process, so this imports `parts`
+    user.calls("run", "run.yaml", "--set", "name=killed-sampling", *killer, killed_at="sampled:2")
     user.calls("run", "run.yaml", "--set", "name=killed-training", *killer, killed_at="step:5")
     user.calls("run", "rounds.yaml")
     user.calls("train-reward", "reward.yaml")

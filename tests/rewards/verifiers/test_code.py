@@ -17,12 +17,12 @@ from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, RewardError
 from rayflow.rewards.verifiers.code import CodeVerifier, outputs_match
 from rayflow.sources.read import read_row
+from tests.public_data import public_file
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the sandbox needs Linux")
 pytest.importorskip("pyseccomp")
 
 ROOT = Path(__file__).parents[3]
-BENCHMARKS = ROOT.parent / "shared" / "data" / "benchmarks"
 ADD = "def add(a, b):\n    return a + b\n"
 ASSERTS = ["assert add(1, 2) == 3", "assert add(40, 2) == 42"]
 STUB = 'from math import floor\n\n\ndef twice(x):\n    return 2 * x\n\n\ndef add(a, b):\n    """The sum."""\n'
@@ -345,9 +345,7 @@ def test_the_manuals_examples_run() -> None:
 @pytest.mark.parametrize("step", [20, pytest.param(1, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("name", "too_slow"), [("humaneval", set()), ("mbpp", {123})])
 def test_published_solutions_pass(verifier: CodeVerifier, name: str, too_slow: set[int], step: int) -> None:
-    path = BENCHMARKS / f"{name}.jsonl.gz"
-    if not path.exists():
-        pytest.skip(f"{path} is absent")
+    path = public_file(name)
     failed = set()
     for published in map(json.loads, gzip.decompress(path.read_bytes()).splitlines()[::step]):
         prompt = read_row(published)

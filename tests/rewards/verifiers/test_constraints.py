@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import json
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -16,6 +15,7 @@ from rayflow.errors import RewardError
 from rayflow.rewards.base import scored
 from rayflow.rewards.verifiers.constraints import ConstraintsVerifier
 from rayflow.rewards.verifiers.ifeval import CHECKS
+from tests.public_data import public_file
 
 GERMAN = "der kleine hund läuft jeden morgen mit seinem freund durch den großen grünen wald"
 # id, arguments, responses that meet it, responses that do not
@@ -235,9 +235,7 @@ def test_the_guards_need_an_answer_beside_what_the_constraint_adds(name, respons
 
 
 def test_every_row_of_ifeval_is_understood():
-    path = Path(__file__).parents[4] / "shared" / "data" / "benchmarks" / "ifeval.jsonl.gz"
-    if not path.exists():
-        pytest.skip("IFEval is not beside the checkout")
+    path = public_file("ifeval")
     with gzip.open(path, "rt") as file:
         rows = [json.loads(line) for line in file]
     constraints = [verifier().gold(row(each["instruction_id_list"], each["kwargs"])) for each in rows]

@@ -13,9 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.public_data import public_file
 from tests.rewards.verifiers.test_constraints import CASES, row, verifier
-
-DATA = Path(__file__).parents[4] / "shared" / "data" / "benchmarks"
 
 
 @pytest.fixture
@@ -86,10 +85,8 @@ def shaped(text, arguments):
 
 @pytest.mark.slow
 def test_verdicts_on_ifevals_constraints_agree(official):
-    if not DATA.exists():
-        pytest.skip("IFEval and LLMBar are not beside the checkout")
     ifeval, llmbar = (
-        [json.loads(line) for line in gzip.decompress((DATA / f"{name}.jsonl.gz").read_bytes()).splitlines()]
+        [json.loads(line) for line in gzip.decompress(public_file(name).read_bytes()).splitlines()]
         for name in ("ifeval", "llmbar")
     )
     texts, rng = [each["output_1"] for each in llmbar], random.Random(0)

@@ -8,7 +8,6 @@ import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import numpy as np
 import pytest
@@ -18,9 +17,9 @@ from rayflow.errors import MissingPackageError, RewardError, StageError
 from rayflow.rewards.verifiers import limited
 from rayflow.rewards.verifiers.math import MathVerifier
 from rayflow.rewards.verifiers.math_extraction import find_answer
+from tests.public_data import public_file
 
 pytest.importorskip("math_verify")
-DATA = Path(__file__).parents[4] / "shared" / "data" / "benchmarks"
 
 
 def row(target=None, question="Solve it.", **columns):
@@ -355,9 +354,7 @@ def test_the_library_is_in_the_fingerprint_and_may_be_missing(monkeypatch):
 
 
 def published(name):
-    path = DATA / f"{name}.jsonl.gz"
-    if not path.is_file():
-        pytest.skip(f"{path} is absent")
+    path = public_file(name)
     with gzip.open(path, "rt") as lines:
         return [json.loads(line) for line in lines]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from pathlib import Path
 
@@ -13,6 +12,7 @@ from rayflow.core.rows import Example, Failure, Prompt
 from rayflow.sources.base import RowError
 from rayflow.sources.layouts.hh import HelpfulHarmless
 from rayflow.sources.read import read
+from tests.public_data import public_file
 
 CHAT = HelpfulHarmless(HelpfulHarmless.Config())
 PLAIN = HelpfulHarmless(HelpfulHarmless.Config(chat=False))
@@ -70,17 +70,10 @@ def test_a_row_that_is_no_pair_of_answers_is_refused(chosen: object, rejected: o
     assert caught.value.reason == reason
 
 
-FOLDER_VARIABLE = "RAYFLOW_TEST_DATA"
-
-
 @pytest.fixture
 def real() -> Path:
-    """The test split of harmless-base, 2,312 rows: in the variable's folder, or in `shared/data` beside this one."""
-    beside = Path(__file__).parents[4] / "shared" / "data"
-    path = Path(os.environ.get(FOLDER_VARIABLE, beside)) / "hh-harmless-test.jsonl.gz"
-    if not path.is_file():
-        pytest.skip(f"{path} does not exist: set {FOLDER_VARIABLE} to the folder with that file")
-    return path
+    """The test split of harmless-base, 2,312 rows."""
+    return public_file("hh-harmless-test")
 
 
 @pytest.mark.parametrize("layout", ["auto", {"kind": "hh", "chat": False}])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -68,18 +67,18 @@ def test_no_two_runs_have_the_same_label(tmp_path: Path, folder: str, name: str)
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_recording_a_shard_costs_far_less_than_a_millisecond(config: RunConfig) -> None:  # noqa: F811
+def test_a_shard_is_recorded_once_and_creates_no_new_metric(config: RunConfig, monkeypatch) -> None:  # noqa: F811
+    from ray.util.metrics import Counter
+
     plan, _ = run_data(config)
-    worker = plan.worker(plan.stages["score"])
-    work = Work(scores(8), [], 0.5, 0)
+    worker, work, added = plan.worker(plan.stages["score"]), Work(scores(8), [], 0.5, 0), []
     record(worker, work)
-    record(worker, None)  # a shard that another worker committed
-    begin = time.perf_counter()
-    for _ in range(200):
+    with monkeypatch.context() as patch:
+        patch.setattr(Counter, "__init__", None)  # registering a metric with Ray is what takes time
+        patch.setattr(Counter, "inc", lambda self, value, tags: added.append(value))
         record(worker, work)
-    took = (time.perf_counter() - begin) / 200
-    print(f"{took * 1e6:.0f} microseconds for each shard")
-    assert took < 1e-3
+        record(worker, None)  # a shard that another worker committed
+    assert added == [8, 8 * 64, 0.5]
     record_step("small", {"step": 1, "loss": 0.5, "tokens_per_second": 10.0})
 
 
