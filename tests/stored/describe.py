@@ -31,6 +31,9 @@ REQUIRED: dict[str, dict[str, Any]] = {
     "rule": {"function": "parts:kind"},
     "http": {"url": "http://localhost:1"},
     "ensemble": {"members": [{"reward": RULE}]},
+    "by_task": {"tasks": {"a": RULE}},
+    "chain": {"members": [{"reward": RULE}, {"reward": {"kind": "math"}}]},
+    "judge": {"judge": {"kind": "engine", "model": "m"}},
     "engine": {"model": "m"},
     "openai": {"model": "m", "url": "http://localhost:1"},
 }
