@@ -10,6 +10,7 @@ import sys
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -46,7 +47,8 @@ class User:
     def rows(self, run: str) -> dict[str, list[dict[str, Any]]]:
         """What each finished stage of a run holds."""
         plan = open_any(last_round(self.folder / run))
-        return tables(plan)
+        finished = {name: artifact for name, artifact in plan.artifacts.items() if artifact.committed}
+        return tables(SimpleNamespace(artifacts=finished))
 
 
 def unpack(version: str, folder: Path) -> None:

@@ -148,7 +148,7 @@ def test_ratings_are_read(user: User) -> None:
 
 
 def test_a_summary_names_the_versions_that_computed_the_run(user: User) -> None:
-    released = user.json("runs/finished/run.json")["rayflow_version"]
+    released = user.json("runs/finished/run.json")["version"]
     user.calls("report", "runs/finished")
     assert user.json("runs/finished/summary.json")["versions"]["rayflow"] == released != version("rayflow")
     user.calls("run", "run.yaml", "--force-stage", "evaluate")

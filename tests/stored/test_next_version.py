@@ -67,6 +67,7 @@ def test_a_stage_in_the_middle_of_the_plan_leaves_the_others(user: User) -> None
 def test_a_function_that_moved_is_the_same_reward(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("parts.py").rename("new_parts.py")
     monkeypatch.setitem(registry.MOVED, "parts:kind", "new_parts:kind")
+    monkeypatch.setitem(registry.MOVED, "parts:Killer", "new_parts:Killer")
     assert_all_stored(user.calls("run", "run.yaml"), FINISHED)
     user.calls("run", "runs/killed-sampling", "--until", "select")
 
