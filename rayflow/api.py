@@ -298,7 +298,13 @@ def rejection_sample(
     return accepted if values.ndim == 2 else accepted[0]
 
 
-def score(reward: Mapping[str, Any] | str, row: Mapping[str, Any], responses: Sequence[str]) -> np.ndarray:
+def score(
+    reward: Mapping[str, Any] | str,
+    row: Mapping[str, Any],
+    responses: Sequence[str],
+    *,
+    model: str | None = None,
+) -> np.ndarray:
     """Score responses to one row of data, as a run would.
 
         rayflow.score({"kind": "math"}, {"question": "What is 2 + 3?", "answer": "5"}, ["#### 5", "#### 6"])
@@ -308,7 +314,8 @@ def score(reward: Mapping[str, Any] | str, row: Mapping[str, Any], responses: Se
     Args:
         reward: the block `reward` of a configuration, or the name of a kind.
         row: a row as in a data file.
-        responses: n texts. None of them counts as truncated.
+        responses: n texts. None of them counts as truncated. A reasoning trace is separated from the answer.
+        model: the policy, whose tokenizer gives `completion_ids` to a function that reads them.
 
     Returns:
         [n] float64. NaN where there is no reward, such as for a row without a gold answer or a response on which a
@@ -321,7 +328,7 @@ def score(reward: Mapping[str, Any] | str, row: Mapping[str, Any], responses: Se
     """
     from rayflow.pipeline.score_row import score_row
 
-    return score_row(reward, row, responses)
+    return score_row(reward, row, responses, model)
 
 
 @contextmanager

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from string import Formatter
 from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, field_validator, model_validator
@@ -14,9 +13,8 @@ from rayflow.core.options import KindOptions, LayoutOptions, MemberOptions, Opti
 from rayflow.engines.base import SamplingOptions
 from rayflow.rewards.verifiers.base import VerifierOptions
 from rayflow.sources.options import PromptSource
+from rayflow.sources.prompt_template import QUESTION, template_fields
 
-QUESTION = "question"
-"""The field of a prompt template that stands for the row's prompt."""
 MAX_BENCHMARKS = 12
 """Each has six stages, and the directory of a stage has a number of two digits."""
 SAMPLING_TEMPERATURE = 0.7
@@ -167,7 +165,7 @@ class BenchmarkOptions(Options):
     @property
     def source(self) -> PromptSource:
         """The whole dataset: `limit` and `task_ids` choose among its rows afterwards."""
-        settings = self.values_of(PromptSource) | {"limit": None}
+        settings = self.values_of(PromptSource) | {"limit": None, "prompt_template": None}
         preset = PRESETS.get(self.name)
         if preset is not None and self.path == preset.dataset:
             settings |= {"config": self.config or preset.config, "split": self.split or preset.split}
@@ -185,15 +183,6 @@ class BenchmarkOptions(Options):
             max_tokens=self.max_tokens,
             stop=self.stop,
         )
-
-
-def template_fields(template: str) -> list[str]:
-    """The names in the braces of a prompt template.
-
-    Raises:
-        ValueError: a brace is not closed.
-    """
-    return [field for _, field, _, _ in Formatter().parse(template) if field is not None]
 
 
 def _as_list(value: Any) -> Any:

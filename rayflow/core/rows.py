@@ -37,6 +37,12 @@ class Message(TypedDict):
 SOURCE_COLUMN = "__source__"
 """The key of `Prompt.columns` that names the source of a mixture from which the row comes."""
 
+ASKED_COLUMN = "__asked__"
+"""The key of the question as a benchmark's template wrote it. A reward gets the dataset's own question."""
+
+OPTION_COLUMNS = ("choices", "options")
+"""The columns that list the options of a multiple-choice question."""
+
 THINKING = "thinking"
 """The finish reason of a response that never came to an answer."""
 
@@ -125,6 +131,14 @@ class Responses(Prompt):
     @property
     def _reasons(self) -> tuple[str, ...]:
         return self.finish_reasons or ("stop",) * len(self.responses)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SampledResponses(Responses):
+    """View: `Responses` with what a reward function may read besides; each is empty where no stage has stored it."""
+
+    thoughts: tuple[str, ...] = ()
+    token_ids: tuple[Int32s, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

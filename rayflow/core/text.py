@@ -5,8 +5,16 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 
-# Chinese, Japanese and Thai are written without spaces: each of their characters counts as a word.
-_UNSPACED = "\u0e00-\u0e7f\u3040-\u30ff\u3400-\u9fff"
+# Chinese, Japanese, Thai, Lao, Burmese and Khmer are written without spaces: each character counts as a word.
+_ALPHABETS = "\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff"
+_UNSPACED = f"{_ALPHABETS}\u3005\u3040-\u30ff\u3400-\u9fff\uff66-\uff9f"
+ATTACHED = f"{_UNSPACED}\uac00-\ud7a3"
+"""For a character class: the scripts, Korean too, that put no space beside a number or a Latin word."""
+_EDGE = re.compile(rf"(?<=[{ATTACHED}])(?=[-+.(\\$]?[0-9A-Za-z])|(?<=[0-9A-Za-z%)$])(?=[{ATTACHED}])")
+_WIDE = {code: chr(code - 0xFEE0) for code in range(0xFF03, 0xFF5F) if chr(code) != "？"} | {
+    **dict.fromkeys(map(ord, "，、"), ", "),
+    ord("\u3000"): " ",
+}
 # `\w` leaves out combining marks, which would split the words of Indic and Arabic scripts at their vowels.
 _LETTER = rf"(?:[^\W_{_UNSPACED}]|[\u0300-\u036f\u064b-\u065f\u0900-\u0963\u0966-\u0dff])"
 _WORD = re.compile(rf"[{_UNSPACED}]|{_LETTER}+(?:(?:['’-]|(?<=\d)[.,](?=\d)){_LETTER}+)*")
@@ -39,14 +47,25 @@ def is_unspaced(character: str) -> bool:
     return re.match(f"[{_UNSPACED}]", character) is not None
 
 
+def with_spaces(text: str) -> str:
+    """A text with ASCII for its full-width characters, and a space between "18" and "元" as a word boundary."""
+    return text if text.isascii() else _EDGE.sub(" ", text.translate(_WIDE))
+
+
+def split_unspaced(text: str) -> list[str]:
+    """The matches of `\\w+`, with each character of a script without spaces by itself."""
+    return re.findall(rf"[{_UNSPACED}]|[^\W{_UNSPACED}]+", text)
+
+
 def repeated_fraction(words: Sequence[str], size: int = 3) -> float:
     """The fraction of the runs of `size` words that repeat an earlier run; 0 of a shorter text."""
-    runs = _runs(words, size)
+    runs = _runs(words, size * _word_length(words))
     return 1 - len(set(runs)) / len(runs) if runs else 0.0
 
 
 def copied_fraction(words: Sequence[str], source: Sequence[str], size: int = 4) -> float:
     """The fraction of the runs of `size` words that also stand in `source`; 0 of a shorter text."""
+    size *= _word_length(words)
     runs, known = _runs(words, size), set(_runs(source, size))
     return sum(run in known for run in runs) / len(runs) if runs else 0.0
 
@@ -58,6 +77,15 @@ def content_words(words: Iterable[str]) -> set[str]:
 
 def _stem(word: str) -> str:
     return _ENDING.sub("", word.removesuffix("'s"))
+
+
+def _word_length(words: Sequence[str]) -> int:
+    """About how many of `words` make one real word: more than one where most are single characters."""
+    characters = "".join(word for word in words if len(word) == 1 and not word.isascii())
+    for script, length in ((_ALPHABETS, 4), (_UNSPACED, 2)):
+        if 2 * len(re.findall(f"[{script}]", characters)) > len(words):
+            return length
+    return 1
 
 
 def _runs(words: Sequence[str], size: int) -> list[tuple[str, ...]]:

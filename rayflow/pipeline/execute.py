@@ -16,7 +16,7 @@ from rayflow.config import JobConfig
 from rayflow.core.formatting import duration, verbatim
 from rayflow.endpoints.ledger import fold
 from rayflow.endpoints.scope import Account, charged_to
-from rayflow.errors import ArtifactError
+from rayflow.errors import ArtifactError, StageError
 from rayflow.pipeline.accounts import open_account
 from rayflow.pipeline.checks.capacity import needs, print_needs
 from rayflow.pipeline.checks.data import print_warnings
@@ -33,6 +33,7 @@ from rayflow.pipeline.runners.base import OnStep, Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, WholeStage
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.pipeline.stages.score import guard_advice
 from rayflow.pipeline.user_code.changes import CodeCheck, check_code, edits_since
 from rayflow.runtime.signals import stoppable
 from rayflow.storage.artifact import Artifact, Manifest
@@ -199,7 +200,11 @@ class Pipeline:
             ArtifactError, StageError: which one.
         """
         if todo:
-            check_before(self._plan, todo[0])
+            try:
+                check_before(self._plan, todo[0])
+            except StageError as error:
+                scores = self._plan.artifacts.get("score")
+                raise StageError(f"{error} {guard_advice(scores) if scores else ''}".strip()) from None
         made = {stage.name for stage in todo}
         for name in sorted({name for stage in todo for name in stage.inputs} - made):
             self._plan.artifacts[name].manifest()

@@ -20,12 +20,14 @@ from rayflow.core.options import KindOptions, MemberOptions, Options, build
 from rayflow.core.registry import is_plug_in, look_in_current_folder
 from rayflow.core.rows import Prompt
 from rayflow.errors import DataError, RayflowError, RewardError
+from rayflow.models.chat.reasoning import KNOWN, answer_in
 from rayflow.pipeline.stages.rubric import missing_answer
 from rayflow.redaction import redacted_output
 from rayflow.rewards.base import Scoring, close_reward, reward_needs, scored
 from rayflow.rewards.functions.process import globals_used
+from rayflow.rewards.functions.sampled import sampled_texts
 from rayflow.rewards.judge.reward import recorded_assessments
-from rayflow.rewards.rule import position_warnings, rules_in
+from rayflow.rewards.rule import position_warnings, rules_in, tokenize_with
 from rayflow.runtime.hidden_packages import hide_broken_packages
 from rayflow.runtime.threads import event_loop_hidden
 from rayflow.sources.read import read_row
@@ -48,11 +50,15 @@ def reward_options(block: Mapping[str, Any] | str) -> KindOptions:
 
 
 def checked_scoring(
-    reward: Any, prompt: Prompt, responses: Sequence[str], cut: np.ndarray | None = None
+    reward: Any,
+    prompt: Prompt,
+    responses: Sequence[str],
+    cut: np.ndarray | None = None,
+    unfinished: np.ndarray | None = None,
 ) -> Scoring:
     """`scored`, with one reward a response, and with every error that would fail the row as a `RewardError`."""
     try:
-        scoring = scored(reward, prompt, responses, cut)
+        scoring = scored(reward, prompt, responses, cut, unfinished)
     except DataError as error:
         raise RewardError(str(error)) from error
     except Exception as error:
@@ -102,7 +108,9 @@ _kept: dict[str, _Kept] = {}
 _lock = threading.RLock()
 
 
-def score_row(block: Mapping[str, Any] | str, row: Mapping[str, Any], responses: Sequence[str]) -> np.ndarray:
+def score_row(
+    block: Mapping[str, Any] | str, row: Mapping[str, Any], responses: Sequence[str], model: str | None = None
+) -> np.ndarray:
     """See `rayflow.score`."""
     if isinstance(responses, str):
         raise DataError("responses must be a list of strings: write [response] for one.")
@@ -113,6 +121,7 @@ def score_row(block: Mapping[str, Any] | str, row: Mapping[str, Any], responses:
     prompt = read_row(row)
     with _lock, event_loop_hidden(), redacted_output():
         reward = _set_up(block)
+        tokenize_with(reward, model)
         if not texts:
             return np.empty(0)
         try:
@@ -134,7 +143,15 @@ def score_row(block: Mapping[str, Any] | str, row: Mapping[str, Any], responses:
 def _rewards(reward: Any, prompt: Prompt, texts: list[str]) -> tuple[np.ndarray, list[RewardError]]:
     """A failure costs only its own response, unless the rewards of a group depend on each other."""
     try:
-        return checked_scoring(reward, prompt, texts).rewards, []
+        answers = [answer_in(text, KNOWN, prompt.prompt or "") for text in texts]
+        thoughts = [text[: len(text) - len(answer)] for text, answer in zip(texts, answers, strict=True)]
+        unfinished = np.array(
+            [bool(trace) and not answer for trace, answer in zip(thoughts, answers, strict=True)]
+        )
+        if unfinished.all() and reward_needs(reward).verifier and not any(rules_in(reward)):
+            unfinished[:] = False  # a verifier gives 0 to an empty answer
+        given = sampled_texts(answers, thoughts) if any(rules_in(reward)) else answers
+        return checked_scoring(reward, prompt, given, None, unfinished).rewards, []
     except RewardError as error:
         if len(texts) == 1 or reward_needs(reward).relative or not any(rules_in(reward)):
             return np.full(len(texts), np.nan), [error]

@@ -198,6 +198,8 @@ class RewardNeeds:
         explains: it has `explain`, with the arguments of `score`, which returns `Explained`.
         columns: the columns of `Prompt.columns` that it reads; None for all of them.
         check_row: a method that raises `RewardError` for a prompt that it could not score, whatever the responses.
+        gold_column: a method that names the column with a prompt's gold answer or tests, for the dry run.
+        gold_warnings: a method that says what is ambiguous about the gold answers of a list of prompts.
         waived_guards: a method that names the guards which do not apply to a prompt (see `guards`).
         guarded_text: a method `(prompt, response)` that returns the part of a response which the guards check.
         task_of: a method that names a prompt's task, whose rewards have a scale of their own.
@@ -217,6 +219,8 @@ class RewardNeeds:
     explains: bool = False
     columns: Sequence[str] | None = ()
     check_row: Callable[[Prompt], None] | None = None
+    gold_column: Callable[[Prompt], str] | None = None
+    gold_warnings: Callable[[Sequence[Prompt]], Sequence[str]] | None = None
     waived_guards: Callable[[Prompt], Collection[str]] | None = None
     guarded_text: Callable[[Prompt, str], str] | None = None
     task_of: Callable[[Prompt], str] | None = None
@@ -400,7 +404,7 @@ def scored(
         RewardError: see `Reward.score`; or none of them came to an answer.
         ConfigError: see `missing_eos_penalty`.
     """
-    if unfinished is not None and unfinished.any():
+    if unfinished is not None and unfinished.any() and not reads_reasoning(reward):
         return _scored_with_unfinished(reward, prompt, responses, cut, unfinished)
     needs = reward_needs(reward)
     more = (cut,) if needs.reads_cut else ()
@@ -429,6 +433,12 @@ def scored(
     if penalty and cut is not None and rewards.shape == cut.shape:
         rewards = rewards - penalty * cut
     return Scoring(rewards, parts, variances, orders, reasons)
+
+
+def reads_reasoning(reward: Any) -> bool:
+    """Whether a reward, or every one of its members, reads reasoning traces. It then scores unfinished ones too."""
+    members = reward_needs(reward).members
+    return all(map(reads_reasoning, members)) if members else getattr(reward, "reads_reasoning", False)
 
 
 def guard_faults(needs: RewardNeeds, prompt: Prompt, responses: Sequence[str]) -> list[list[str]]:
@@ -474,9 +484,11 @@ def _scored_with_unfinished(
         filled[finished] = values
         return filled
 
-    reasons = iter(found.reasons)
+    reasons, penalty = iter(found.reasons), missing_eos_penalty(reward)
+    # Just below the worst answer would be nearly right where all answers are.
+    lowest = 0.0 - penalty if reward_needs(reward).verifier else below(found.rewards.min(), penalty)
     return Scoring(
-        rewards=whole(found.rewards, below(found.rewards.min(), missing_eos_penalty(reward))),
+        rewards=whole(found.rewards, lowest),
         parts=tuple(whole(part, part.min()) for part in found.parts),
         variances=whole(found.variances, 0.0),
         orders=found.orders,

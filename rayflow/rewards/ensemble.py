@@ -25,6 +25,7 @@ from rayflow.rewards.base import (
     penalty_in,
     preferences,
     reward_needs,
+    scored,
     scores_of,
 )
 
@@ -163,7 +164,10 @@ class EnsembleReward:
         Raises:
             RewardError: a member failed, gave the wrong number of rewards, or one that is not finite.
         """
-        parts = np.stack([self._scores(i, prompt, responses, cut) for i in range(len(self.members))])
+        parts = np.stack([self._scores(i, prompt, responses, cut, True) for i in range(len(self.members))])
+        if np.isnan(parts).all(axis=0).any():
+            raise RewardError("every member returned None, so the row belongs to no member's task")
+        parts = np.nan_to_num(parts)  # TRL's sum skips None
         if self.options.normalize == "standardize":
             parts = standardized(parts)
         return ComponentRewards(self._weights @ parts, tuple(parts), parts.var(axis=0))
@@ -195,11 +199,22 @@ class EnsembleReward:
         return rewards[:, 0] - rewards[:, 1]
 
     def _scores(
-        self, index: int, prompt: Prompt, responses: Sequence[str], cut: np.ndarray | None = None
+        self,
+        index: int,
+        prompt: Prompt,
+        responses: Sequence[str],
+        cut: np.ndarray | None,
+        may_abstain: bool = False,
     ) -> np.ndarray:
-        """One member's rewards: [n] float64, finite."""
+        """One member's rewards: [n] float64, finite. With `may_abstain`, a function of TRL's may have NaN for None."""
+        member = self.members[index]
         with self._named(index):
-            return scores_of(self.members[index], prompt, responses, cut)
+            if may_abstain and getattr(member, "may_abstain", False):
+                rewards = scored(member, prompt, responses, cut).rewards
+                if np.isinf(rewards).any():
+                    raise RewardError("returned an infinite reward")
+                return rewards
+            return scores_of(member, prompt, responses, cut)
 
     def _named(self, index: int) -> AbstractContextManager[None]:
         return named_errors(self.components[index], self.members[index])

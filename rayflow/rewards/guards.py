@@ -7,9 +7,11 @@ need no model; they catch a collapse, and do not measure quality.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from typing import Annotated, Any
 
-from pydantic import Field
+from pydantic import Field, model_validator
 
+from rayflow.core.compatibility import Earlier
 from rayflow.core.options import Options
 from rayflow.core.rows import Prompt
 from rayflow.core.text import content_words, copied_fraction, repeated_fraction, split_words
@@ -19,6 +21,12 @@ TOO_SHORT = "guard: too short"
 REPETITIVE = "guard: repetitive"
 COPIED = "guard: copies the prompt"
 OFF_TOPIC = "guard: off topic"
+SETTINGS = {
+    TOO_SHORT: "min_words",
+    REPETITIVE: "max_repetition",
+    COPIED: "max_copied",
+    OFF_TOPIC: "min_topic_words",
+}
 
 
 class Guards(Options):
@@ -80,3 +88,20 @@ class Guards(Options):
         return content_words(
             split_words(" ".join(map(str, value)) if isinstance(value, list) else str(value))
         )
+
+
+class OptionalGuards(Guards):
+    """Guards of a verifier with a gold answer, tests or a schema. Only the thresholds that you set apply.
+
+    Right code repeats its docstring, and a right answer may be one word, so the defaults for prose do not apply.
+    """
+
+    min_words: Annotated[int | None, Earlier(defaults=(10,))] = Field(default=None, ge=0)
+    max_repetition: Annotated[float | None, Earlier(defaults=(0.3,))] = Field(default=None, ge=0, le=1)
+    max_copied: Annotated[float | None, Earlier(defaults=(0.5,))] = Field(default=None, ge=0, le=1)
+    min_topic_words: Annotated[int | None, Earlier(defaults=(1,))] = Field(default=None, ge=0)
+
+    @model_validator(mode="before")
+    @classmethod
+    def _a_topic_is_checked(cls, data: Any) -> Any:
+        return {"min_topic_words": 1, **data} if isinstance(data, dict) and data.get("topic_column") else data

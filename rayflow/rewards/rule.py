@@ -21,12 +21,14 @@ from pydantic import Field, field_validator
 from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, RewardError
+from rayflow.models.resolve import load_tokenizer
 from rayflow.rewards.base import PointwiseOptions, reward_needs
 from rayflow.rewards.by_task import ByTaskReward
 from rayflow.rewards.functions.calls import LoadedFunction
 from rayflow.rewards.functions.columns import columns_read
 from rayflow.rewards.functions.parameters import COLUMN, ROW_NAMES, Parameter, ParameterError, Signature
 from rayflow.rewards.functions.process import FunctionProcess, open_function
+from rayflow.rewards.functions.sampled import expects_reasoning, whole_message
 
 _SOURCES = ("response", "question", *ROW_NAMES)
 
@@ -44,6 +46,8 @@ class RuleReward:
                 "messages", "column:NAME", or null for Python's None.
             verifier: declares that rewards are in [0, 1] and that 1 means right. By default the run then pairs
                 correct with wrong responses.
+            reasoning: whether the function receives the reasoning trace before the answer. If unset, it does if it has
+                the signature of TRL or verl, and its module imports TRL or looks for <think> tags.
             timeout_s: time limit per call, in wall-clock seconds; null disables it.
             in_process: call the function in the worker's own process, without a time limit, instead of in a child
                 process.
@@ -56,6 +60,7 @@ class RuleReward:
         function: str = Field(pattern=r"^[\w.]+:\w+$")
         arguments: Annotated[dict[str, str | None], Earlier(absent={})] = {}
         verifier: Annotated[bool, Earlier(absent=False)] = False
+        reasoning: Annotated[bool | None, Earlier(absent=None)] = None
         timeout_s: Annotated[float | None, Earlier(absent=60.0)] = Field(default=60.0, gt=0)
         in_process: Annotated[bool, Earlier(absent=False)] = False
         trial: Annotated[bool, Earlier(absent=True)] = True
@@ -78,6 +83,8 @@ class RuleReward:
     def __init__(self, options: Config) -> None:
         self.options = options
         self.verifier = options.verifier
+        self.tokenizer_model: str | None = None
+        """Tokenizes the responses that come without token ids, if the function needs those."""
         self._loaded: tuple[LoadedFunction | FunctionProcess, Signature] | None = None
 
     @cached_property
@@ -89,6 +96,21 @@ class RuleReward:
     def signature(self) -> Signature:
         """The function's parameters. The function is imported for this."""
         return self._load()[1]
+
+    @cached_property
+    def reads_reasoning(self) -> bool:
+        """See the setting `reasoning`."""
+        chosen = self.options.reasoning
+        return (
+            self.signature.is_foreign and expects_reasoning(self.options.function)
+            if chosen is None
+            else chosen
+        )
+
+    @property
+    def may_abstain(self) -> bool:
+        """As in TRL, a function of lists returns None for a row that is not its task."""
+        return self.signature.is_trls
 
     def setup(self) -> None:
         """Import the function and look at its parameters.
@@ -116,9 +138,11 @@ class RuleReward:
         """
         function, signature = self._load()
         binding = signature.bind(prompt)
+        token_ids = self._token_ids(responses, binding.needs_ids)
+        texts = [whole_message(each) if self.reads_reasoning else str(each) for each in responses]
         values: list[float] = []
         while len(values) < len(responses):
-            values += function.rewards(binding.request(prompt.prompt_id, responses, len(values)))
+            values += function.rewards(binding.request(prompt.prompt_id, texts, len(values), token_ids))
         rewards = np.array(values, np.float64)
         if self.verifier and len(outside := rewards[(rewards < 0) | (rewards > 1)]):
             raise RewardError(
@@ -126,6 +150,26 @@ class RuleReward:
                 "but verifier: true requires rewards from 0 to 1. Rescale them, or remove the setting."
             )
         return rewards
+
+    def _token_ids(self, responses: Sequence[str], is_needed: bool | None) -> list[list[int]] | None:
+        """The sampled ids. Other responses are tokenized, with the EOS token that TRL's `completion_ids` have too."""
+        if is_needed is None:
+            return None
+        sampled = [getattr(each, "token_ids", None) for each in responses]
+        if all(each is not None for each in sampled):
+            return [np.asarray(each).tolist() for each in sampled]
+        if not is_needed:
+            return None
+        if self.tokenizer_model is None:
+            raise RewardError(
+                f"{self.signature.title} reads completion_ids, and these responses have no token ids. Name the "
+                "policy's model, or set arguments: {completion_ids: null} if the function ignores them."
+            )
+        tokenizer = load_tokenizer(self.tokenizer_model)
+        encoded = (
+            tokenizer(whole_message(each), add_special_tokens=False)["input_ids"] for each in responses
+        )
+        return [[*ids, tokenizer.eos_token_id] for ids in encoded]
 
     def _load(self) -> tuple[LoadedFunction | FunctionProcess, Signature]:
         if self._loaded is None:
@@ -155,6 +199,12 @@ def rules_in(reward: Any, prompt: Prompt | None = None) -> Iterator[RuleReward]:
     else:
         for member in reward_needs(reward).members:
             yield from rules_in(member, prompt)
+
+
+def tokenize_with(reward: Any, model: str | None) -> None:
+    """Name the model whose tokenizer gives `completion_ids` to responses that were not sampled."""
+    for rule in rules_in(reward):
+        rule.tokenizer_model = model
 
 
 def position_warnings(reward: Any, prompt: Prompt) -> list[str]:

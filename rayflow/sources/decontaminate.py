@@ -3,24 +3,27 @@
 Row in: a record. Out: what was found of it. A question is in a row if runs of eight words that both have cover more
 than half of its words; a shorter question only if it is the whole prompt, with or without the instruction that
 `published` puts around it. Tasks that are published without their instruction, as MBPP's, are often one sentence that
-begins like hundreds of others: of those, 16 words or all must be covered.
+begins like hundreds of others: of those, 16 words or all must be covered. An instruction that many of a benchmark's
+questions share is no part of them. In a script without spaces each character is a word.
 
 Source: the matching of n-grams by which the data of Tulu 3 was cleaned, arXiv:2411.15124.
 """
 
 from __future__ import annotations
 
-import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import NamedTuple
 
 from rayflow.core.rows import Example, Prompt
+from rayflow.core.text import split_unspaced
 from rayflow.sources.dedup import normalized
 from rayflow.sources.published import original_questions
 
 IN_BENCHMARK = "in a benchmark"
 _SIZE, _SHARE = 8, 0.5
+_MANY, _MANY_FRACTION = 10, 0.05
+"""A run of words is an instruction if most questions of a file have it, or this many and this fraction of them."""
 
 
 class Question(NamedTuple):
@@ -45,16 +48,32 @@ class Benchmarks:
         self._short: dict[tuple[str, ...], int] = {}
         self._places: dict[tuple[str, ...], list[tuple[int, int]]] = defaultdict(list)
         self._terse: set[int] = set()
-        for question in questions:
-            text, file, is_terse = Question(*question)
-            if is_terse:
-                self._terse.add(len(self._questions))
-            words, number = _words(text), len(self._questions)
-            self._questions.append((text, file, len(words)))
-            if len(words) < _SIZE:
-                self._short.setdefault(words, number)
-            for place in range(len(words) - _SIZE + 1):
-                self._places[words[place : place + _SIZE]].append((number, place))
+        given = [Question(*question) for question in questions]
+        sizes, counts = Counter(each.file for each in given), Counter[tuple[str, tuple[str, ...]]]()
+        for text, file, _ in given:
+            counts.update((file, run) for run in set(_runs(_words(text))))
+        instructions = {
+            (file, run)
+            for (file, run), count in counts.items()
+            if count > max(1, sizes[file] / 2) or count >= max(_MANY, _MANY_FRACTION * sizes[file])
+        }
+        del counts
+        self._shared: dict[int, set[int]] = {}
+        for number, (text, file, is_terse) in enumerate(given):
+            words, shared = _words(text), set[int]()
+            for place, run in enumerate(_runs(words)):
+                if (file, run) in instructions:
+                    shared.update(range(place, place + _SIZE))
+                else:
+                    self._places[run].append((number, place))
+            own = tuple(word for place, word in enumerate(words) if place not in shared) or words
+            self._questions.append((text, file, len(own)))
+            if shared:
+                self._shared[number] = shared
+            if is_terse or len(own) < _SIZE:
+                self._terse.add(number)
+            if len(own) < _SIZE or len(shared) == len(words):
+                self._short.setdefault(own, number)
 
     def found_in(self, row: Prompt) -> str:
         """Which question stands in a row, in words; "" for none."""
@@ -70,6 +89,8 @@ class Benchmarks:
             for start in range(len(words) - _SIZE + 1):
                 for number, place in self._places.get(words[start : start + _SIZE], ()):
                     covered[number].update(range(place, place + _SIZE))
+        for number in covered.keys() & self._shared:
+            covered[number] -= self._shared[number]
         shares = {number: len(places) / self._questions[number][2] for number, places in covered.items()}
         for number in self._terse.intersection(covered):
             if len(covered[number]) < min(self._questions[number][2], 2 * _SIZE):
@@ -83,4 +104,8 @@ class Benchmarks:
 
 
 def _words(text: str) -> tuple[str, ...]:
-    return tuple(re.findall(r"\w+", normalized(text)))
+    return tuple(split_unspaced(normalized(text)))
+
+
+def _runs(words: tuple[str, ...]) -> list[tuple[str, ...]]:
+    return [words[place : place + _SIZE] for place in range(len(words) - _SIZE + 1)]

@@ -13,6 +13,7 @@ from rayflow.core.options import (
     Options,
 )
 from rayflow.sources.dedup import NearOptions
+from rayflow.sources.prompt_template import template_fields
 
 
 def _one_file(value: Any) -> Any:
@@ -33,6 +34,8 @@ class PromptSource(Options):
         limit: use only the first N rows. If unset, all rows.
         chat: treat text prompts as user messages and apply the chat template. If unset, an `instruction` or
             `question` column is a chat, and a `prompt` column is plain text.
+        prompt_template: builds the user's message from a row's columns, as in "Which team? {Customer Note}".
+            `{question}` is the row's own prompt. Write a literal brace twice. A mix passes it on to its datasets.
         encoding: the encoding of text files, by its Python name, such as cp1252. If unset, UTF-8, or else a guess
             from the file's bytes.
         revision: a branch, tag or commit of a Hub dataset. If unset, the current main branch.
@@ -63,6 +66,7 @@ class PromptSource(Options):
     split: str | None = None
     limit: int | None = Field(default=None, gt=0)
     chat: Annotated[bool | None, Earlier(absent=None)] = None
+    prompt_template: Annotated[str | None, Earlier(absent=None)] = None
     encoding: Annotated[str | None, Earlier(absent=None)] = None
     revision: Annotated[str | None, Earlier(absent=None)] = None
     config: Annotated[str | None, Earlier(absent=None)] = None
@@ -101,6 +105,15 @@ class PromptSource(Options):
                 "only some sources of the mix have a weight: set a weight on all of them, or on none"
             )
         return self
+
+    @field_validator("prompt_template")
+    @classmethod
+    def _names_columns(cls, template: str | None) -> str | None:
+        if template is not None and not all(template_fields(template) or [""]):
+            raise ValueError(
+                "needs a column's name in braces, such as {Subject}; write a literal brace twice: {{}}"
+            )
+        return template
 
     @field_validator("hash_range")
     @classmethod

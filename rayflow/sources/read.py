@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import chain, islice
@@ -53,6 +54,7 @@ from rayflow.sources.layouts.prompts import parse_prompt
 from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
 from rayflow.sources.metadata import checks_of, json_text, json_value, metadata_of
 from rayflow.sources.options import PromptSource
+from rayflow.sources.prompt_template import read_templated
 from rayflow.sources.published import GYM_REQUEST, gym_request, original_questions, read_published
 from rayflow.sources.tool_conversations import uses_tools, without_nulls
 from rayflow.storage.paths import as_place
@@ -74,6 +76,7 @@ FIRST_ROWS = 1000
 _FEW_WORDS = 3
 _TABLES = ("CSV", "spreadsheet", "text")
 _COLUMNAR = ("Parquet", "Arrow")
+Rewrite = Callable[[Prompt], Prompt | Failure]
 Look = Callable[[Canonical], None]
 """Is told of every row that was brought to the layouts' names, such as to count what was not understood."""
 
@@ -87,6 +90,7 @@ def read(
     record: type[Prompt] = Example,
     look: Look = ignore,
     taken: Counter[str] | None = None,
+    rewrite: Rewrite | None = None,
 ) -> Iterator[Prompt | Failure]:
     """Records of a source in order; a row that cannot be used, or came before, is a `Failure`.
 
@@ -97,11 +101,12 @@ def read(
             its prompt alone, which ignores responses, unusable ones too.
         look: see `Look`.
         taken: counts the usable rows of each source of a mix, by its name.
+        rewrite: changes each record before duplicates are looked for; not those of a mix.
 
     Raises:
         DataError: a file cannot be read.
     """
-    return _records(source, record, look, IdSet(), Counter() if taken is None else taken)
+    return _records(source, record, look, IdSet(), Counter() if taken is None else taken, rewrite)
 
 
 def read_row(row: Mapping[str, Any]) -> Prompt:
@@ -120,7 +125,12 @@ def read_row(row: Mapping[str, Any]) -> Prompt:
 
 
 def _records(
-    source: PromptSource, record: type[Prompt], look: Look, seen: IdSet, taken: Counter[str]
+    source: PromptSource,
+    record: type[Prompt],
+    look: Look,
+    seen: IdSet,
+    taken: Counter[str],
+    rewrite: Rewrite | None = None,
 ) -> Iterator[Prompt | Failure]:
     """The rows of a source, or of its mix, without those that it is not to have."""
     if source.mix:
@@ -132,7 +142,11 @@ def _records(
     else:
         labelled = record is LabelledExample
         rows = _unique(
-            _Reader(source, look, record is Prompt, labelled=labelled), record, seen, source.hash_range
+            _Reader(source, look, record is Prompt, labelled=labelled),
+            record,
+            seen,
+            source.hash_range,
+            rewrite,
         )
     if source.without:
         rows = without_benchmarks(rows, Benchmarks(_questions(source), source.reader_version > 1))
@@ -145,7 +159,13 @@ def _parts(source: PromptSource) -> list[PromptSource]:
     """The sources of a mix, each with its task; those without one inherit the mix's."""
     tasks = (part.task or source.task or (None if part.mix else task_name(part)) for part in source.mix)
     return [
-        _inside(source, part, task=task, assistant_turns=part.assistant_turns or source.assistant_turns)
+        _inside(
+            source,
+            part,
+            task=task,
+            assistant_turns=part.assistant_turns or source.assistant_turns,
+            prompt_template=part.prompt_template or source.prompt_template,
+        )
         for part, task in zip(source.mix, tasks, strict=True)
     ]
 
@@ -186,11 +206,15 @@ def _questions(source: PromptSource) -> Iterator[Question]:
 
 
 def _unique(
-    rows: _Reader, record: type[Prompt], seen: IdSet, hash_range: tuple[float, float] | None
+    rows: _Reader,
+    record: type[Prompt],
+    seen: IdSet,
+    hash_range: tuple[float, float] | None,
+    rewrite: Rewrite | None,
 ) -> Iterator[Prompt | Failure]:
     """Each content once. A row outside the range is not seen, so another part of a mix may take it."""
     for where, row in rows:
-        found = in_hash_range(row, hash_range)
+        found = in_hash_range(rewrite(row) if rewrite and isinstance(row, Prompt) else row, hash_range)
         if isinstance(found, Failure):
             yield found
             continue
@@ -263,12 +287,15 @@ class _Reader:
         self._source, self._look, self._prompts_only, self._of_one = source, look, prompts_only, of_one
         self._layout: Layout = build("layout", source.layout)
         self._own = is_plug_in(self._layout) or getattr(self._layout, "reads_as_written", False)
+        if self._own and source.prompt_template is not None:
+            raise DataError(
+                f"{source.name}: prompt_template cannot be combined with the layout '{source.layout.kind}'."
+            )
         self._has_prompts = False
         self._verdicts = Verdicts()
         self._labelled = labelled
         self._labels: list[str] = []  # columns of the last row that called its answer good or bad
         self._roles: dict[str, str] | None = None  # what the columns of the last row were read as
-        self._canonical = canonical if source.reader_version == 1 else read_published
         self.checks = ""
         self._split = source.split if as_place(source.path).expanduser().is_file() else None
 
@@ -301,6 +328,13 @@ class _Reader:
                     where,
                     Failure(prompt_id=f"row-{count}", reason=reason, detail=f"{where}: {hide(said)}"[:1000]),
                 )
+
+    def _canonical(self, row: dict[str, Any], chat: bool | None, verdicts: Verdicts) -> Canonical:
+        plain = partial(
+            canonical if self._source.reader_version == 1 else read_published, chat=chat, verdicts=verdicts
+        )
+        template = self._source.prompt_template
+        return plain(row) if template is None else read_templated(row, template, plain)
 
     def single(self, row: dict[str, Any]) -> Prompt:
         """The record of a row that is the whole source."""
@@ -349,7 +383,10 @@ class _Reader:
     def _look_ahead(self, rows: list[dict[str, Any]]) -> None:
         """What only several rows can tell: the layout, and whether a row without a prompt lacks it."""
         self._verdicts.look(rows)
-        found = [self._canonical(row, self._source.chat, self._verdicts).values for row in rows]
+        found = []
+        for row in rows:
+            with suppress(RowError):  # of the template; the row fails when it is read
+                found.append(self._canonical(row, self._source.chat, self._verdicts).values)
         self._has_prompts = any(has(row, "prompt") or has(row, "messages") for row in found)
         if isinstance(self._layout, Auto):
             self._layout.choose(found)

@@ -14,7 +14,7 @@ from rayflow.core.formatting import count
 from rayflow.core.rows import Example, Failure, Prompt
 from rayflow.sources.columns.canonical import FOR_REWARDS, UNREAD, Canonical
 from rayflow.sources.columns.conversations import TOKEN, is_templated
-from rayflow.sources.columns.names import FOR_VERIFIERS, WRAPPED, is_question_part
+from rayflow.sources.columns.names import FOR_VERIFIERS, WRAPPED, is_question_part, standard
 from rayflow.sources.files.splits import is_held_out, split_in
 from rayflow.sources.published import FIRST_TURN
 from rayflow.sources.read import DROPPED, OTHER_CHECKS, Look
@@ -153,13 +153,15 @@ class Survey:
             rewarded = {*rewarded, *(WRAPPED[name] for name in rewarded if name in WRAPPED)}
         needed = [name for name in unread if is_question_part(name) or name in self.turn_keys]
         unused = [
-            name for name in unread if name not in needed and rewarded is not None and name not in rewarded
+            name
+            for name in unread
+            if name not in needed and rewarded is not None and not {name, standard(name)} & {*rewarded}
         ]
         told = []
         if needed:
             told.append(
                 f"{_subject(needed)} not read into the prompt, so the model will not see that content. If it is "
-                "part of the question or the answer, add it to that text."
+                "part of the question, name it in prompt_template next to path."
             )
         if unused:
             told.append(

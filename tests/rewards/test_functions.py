@@ -102,7 +102,7 @@ def test_parameters_receive_what_their_names_say(with_parameters, parameters, co
         ("pred, gold", {}, "'gold' is not recognized"),
         ("text, label", {}, "'label' is not recognized"),
         ("text, solution", {}, "'solution' is not recognized"),
-        ("completions, completion_ids", {}, "'completion_ids' is not recognized"),
+        ("completions, trainer_state", {}, "'trainer_state' is not recognized"),
         ("question, answer", {"answer": 5}, "'answer' could be the response or the row's column"),
         ("question, response", {"question": "other"}, "'question' could be the prompt or"),
     ],

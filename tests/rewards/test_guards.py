@@ -78,3 +78,15 @@ def test_words_are_counted_in_any_script():
     assert [len(find_words(text)) for text in ("नमस्ते दुनिया", "你好世界")] == [2, 4]
     assert repeated_fraction(["a", "b", "c", "a", "b", "c"]) == 0.25
     assert content_words(["cities", "baking", "the"]) == content_words(["city", "bake"])
+
+
+def test_ordinary_japanese_is_not_repetitive_and_a_loop_is():
+    from rayflow.core.text import repeated_fraction, split_words
+
+    ordinary = "".join(
+        f"{each}をすることができます。"
+        for each in ("朝は公園で散歩", "昼は図書館で静かに読書", "夜は家族と一緒に料理")
+    )
+    assert (
+        repeated_fraction(split_words(ordinary)) < 0.3 < repeated_fraction(split_words("散歩をします。" * 5))
+    )

@@ -61,6 +61,7 @@ class Looked:
         rewarded: the columns that the job's rewards read; None for all of them.
         has_reward: whether a reward scores responses to its prompts.
         stale: the stage that an earlier version has stored without columns that a reward reads; else "".
+        notes: what the dry run says about the rewards' use of its columns.
     """
 
     source: PromptSource
@@ -70,6 +71,7 @@ class Looked:
     rewarded: frozenset[str] | None = frozenset()
     has_reward: bool = False
     stale: str = ""
+    notes: tuple[str, ...] = ()
 
     def warnings(self) -> list[str]:
         """What may have been meant otherwise, beginning with the source's name."""
@@ -216,6 +218,7 @@ def print_data(looked: Sequence[Looked], console: Console) -> None:
     for each in looked:
         console.print(each.source.name, style="bold", markup=False, soft_wrap=True)
         print_survey(each.survey, console)
+        _say(each.notes, console)
         print_samples(each.survey.samples, each.model, each.chat, console)
         _say(unreadable(each), console)
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -21,7 +22,9 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.rewards.base import reward_needs
+from rayflow.rewards.by_task import ByTaskReward
 from rayflow.rewards.functions.process import FunctionTimeoutError, uses_ray
+from rayflow.rewards.functions.sampled import sampled_texts
 from rayflow.rewards.rule import RuleReward, position_warnings, rules_in
 
 SECONDS = 3.0
@@ -32,6 +35,7 @@ TRIAL_ROWS = 8
 """A function that fails on this many rows, and succeeds on none, is refused."""
 TRIAL_RESPONSES = ("The answer is 1.", "1")
 _SHOWN = 3
+_GOLD_ROWS = 1000
 _REFRESH_LAYOUTS = "rayflow.refresh."
 
 
@@ -52,6 +56,7 @@ class _RowCheck:
     Attributes:
         examples: the first rows that failed, each with its reason.
         trial_rows: for each rule, its first rows that passed.
+        gold_rows: the same for each verifier.
     """
 
     num_rows: int = 0
@@ -60,6 +65,7 @@ class _RowCheck:
     is_whole: bool = True
     examples: list[str] = field(default_factory=list)
     trial_rows: dict[RuleReward, list[Prompt]] = field(default_factory=dict)
+    gold_rows: dict[Any, list[Prompt]] = field(default_factory=dict)
 
     def sentence(self, source: str) -> str:
         rows = ("" if self.is_whole else "the first ") + count(self.num_rows, "row")
@@ -83,8 +89,9 @@ def check_rewards(
     for options in rewards:
         with checked_reward(build("reward", options)) as reward:
             for stage in _sources(plan, options, redo):
-                if warnings := _check_source(plan, stage, reward, stage.name in redo):
-                    _add_warnings(result, plan, stage, warnings)
+                warnings, notes = _check_source(plan, stage, reward, stage.name in redo)
+                if warnings or (notes and any(each.source == stage.source for each in result)):
+                    _add_warnings(result, plan, stage, warnings, notes)
     return result
 
 
@@ -100,10 +107,12 @@ def _sources(plan: Plan, options: KindOptions, redo: Collection[str]) -> list[Pr
     ]
 
 
-def _check_source(plan: Plan, stage: PromptStage, reward: Any, is_redone: bool) -> list[str]:
+def _check_source(
+    plan: Plan, stage: PromptStage, reward: Any, is_redone: bool
+) -> tuple[list[str], list[str]]:
     needs = reward_needs(reward)
     if needs.check_row is None and not (needs.guards and needs.guards.topic_column):
-        return []
+        return [], []
     stored, limit = plan.artifacts[stage.name], plan.config.max_failed_fraction
     if is_redone or not stored.committed or stored.changes(plan.identities[stage.name]):
         return _check_rows(reward, _source_rows(stage), stage.source.name, limit)
@@ -128,8 +137,10 @@ def _source_rows(stage: PromptStage) -> Iterable[Prompt]:
     return (row for row in stage.read() if isinstance(row, Prompt))
 
 
-def _check_rows(reward: Any, rows: Iterable[Prompt], source: str, max_failed_fraction: float) -> list[str]:
-    """The warnings about one source."""
+def _check_rows(
+    reward: Any, rows: Iterable[Prompt], source: str, max_failed_fraction: float
+) -> tuple[list[str], list[str]]:
+    """The warnings about one source, and the notes for the dry run."""
     check = _checked(reward, rows)
     if check.num_failed and (check.is_whole or check.num_rows >= FEWEST_ROWS):
         if check.num_failed == check.num_rows:
@@ -146,7 +157,25 @@ def _check_rows(reward: Any, rows: Iterable[Prompt], source: str, max_failed_fra
             warnings.append(f"{source}: no row has a target, so {rule.signature.title} receives None for it.")
         if rule.options.trial and not uses_ray(rule.options.function):  # Ray has not been started yet
             warnings += _try(rule, trial_rows, source)
-    return warnings
+    notes = []
+    for verifier, rows in check.gold_rows.items():
+        needs = reward_needs(verifier)
+        warnings += [
+            f"{source}: {each}" for each in (needs.gold_warnings(rows) if needs.gold_warnings else ())
+        ]
+        columns = Counter(needs.gold_column(row) for row in rows if needs.gold_column)
+        if named := " or ".join(f"'{name}'" for name, _ in columns.most_common() if name):
+            notes.append(f"Reward '{verifier.options.kind}' checks responses against the column {named}.")
+    return warnings, notes
+
+
+def _verifiers(reward: Any, prompt: Prompt) -> Iterator[Any]:
+    """The parts of a reward that read a gold answer from this row."""
+    needs = reward_needs(reward)
+    if needs.gold_column is not None:
+        yield reward
+    for member in [reward.reward_of(prompt)] if isinstance(reward, ByTaskReward) else needs.members:
+        yield from _verifiers(member, prompt)
 
 
 def _checked(reward: Any, rows: Iterable[Prompt]) -> _RowCheck:
@@ -180,6 +209,9 @@ def _checked(reward: Any, rows: Iterable[Prompt]) -> _RowCheck:
                 shown = "the same" if is_repeated else reason
                 check.examples.append(f"Prompt {number} ({row.question[:50]!r}): {shown}.")
             continue
+        for verifier in _verifiers(reward, row):
+            if len(kept := check.gold_rows.setdefault(verifier, [])) < _GOLD_ROWS:
+                kept.append(row)
         for rule in rules:
             if len(kept := check.trial_rows.setdefault(rule, [])) < TRIAL_ROWS:
                 kept.append(row)
@@ -197,7 +229,9 @@ def _try(rule: RuleReward, rows: Sequence[Prompt], source: str) -> list[str]:
         own = row.responses[:1] if isinstance(row, Example) else ()
         for response in dict.fromkeys(filter(None, (*own, row.target, *TRIAL_RESPONSES))):
             try:
-                rule.score(row, [response])
+                rule.score(
+                    row, sampled_texts([response], token_ids=[list(response.encode(errors="replace"))])
+                )
             except RewardError as error:
                 errors.append(error)
                 if isinstance(error, FunctionTimeoutError):
@@ -212,7 +246,9 @@ def _try(rule: RuleReward, rows: Sequence[Prompt], source: str) -> list[str]:
     )
 
 
-def _add_warnings(looked: list[Looked], plan: Plan, stage: PromptStage, warnings: Sequence[str]) -> None:
+def _add_warnings(
+    looked: list[Looked], plan: Plan, stage: PromptStage, warnings: Sequence[str], notes: Sequence[str]
+) -> None:
     place = next((i for i, each in enumerate(looked) if each.source == stage.source), len(looked))
     if place == len(looked):
         looked.append(
@@ -220,4 +256,6 @@ def _add_warnings(looked: list[Looked], plan: Plan, stage: PromptStage, warnings
         )
     own = vars(looked[place])
     earlier = own.get("reward_warnings", ())
-    looked[place] = _LookedWithRewards(**own | {"reward_warnings": (*earlier, *warnings)})
+    looked[place] = _LookedWithRewards(
+        **own | {"reward_warnings": (*earlier, *warnings), "notes": (*own["notes"], *notes)}
+    )

@@ -202,7 +202,16 @@ def _judged(
             inputs = (PROMPTS, side.answer)
             pool = config.compute.score
             steps.append(
-                (ScoreStage(name=score, inputs=inputs, reward_options=reward, pool=pool, compared=True),)
+                (
+                    ScoreStage(
+                        name=score,
+                        inputs=inputs,
+                        reward_options=reward,
+                        pool=pool,
+                        compared=True,
+                        tokenizer_model=config.model,
+                    ),
+                )
             )
     verdict = EvaluateStage(
         name=f"verdict-{name}",

@@ -129,7 +129,11 @@ def _given(config: RunConfig, model: str, method: Method) -> list[tuple[Stage, .
     assert config.reward is not None
     answers_at = ("prompts", "encode") if config.chat.thoughts else ("prompts",)
     score = GivenScoreStage(
-        name="score", inputs=answers_at, reward_options=config.reward, pool=config.compute.score
+        name="score",
+        inputs=answers_at,
+        reward_options=config.reward,
+        pool=config.compute.score,
+        tokenizer_model=config.model,
     )
     return [(prompts,), (encode, score)]
 
@@ -287,7 +291,11 @@ def _further_draw(
     )
     inputs = ("prompts", rewards, again.name)
     return again, RescoreStage(
-        name=f"rescore-{draw}", inputs=inputs, reward_options=config.reward, pool=config.compute.score
+        name=f"rescore-{draw}",
+        inputs=inputs,
+        reward_options=config.reward,
+        pool=config.compute.score,
+        tokenizer_model=config.model,
     )
 
 
@@ -362,7 +370,14 @@ def score_stage(config: RunConfig, name: str, inputs: tuple[str, ...], compared:
     """A stage that scores with the run's reward; `compared` as of `ScoreStage`."""
     assert config.reward is not None
     pool = config.compute.score
-    return ScoreStage(name=name, inputs=inputs, reward_options=config.reward, pool=pool, compared=compared)
+    return ScoreStage(
+        name=name,
+        inputs=inputs,
+        reward_options=config.reward,
+        pool=pool,
+        compared=compared,
+        tokenizer_model=config.model,
+    )
 
 
 def sample_stage(

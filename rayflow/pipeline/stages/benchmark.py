@@ -6,17 +6,28 @@ import json
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from itertools import islice
 from typing import Any
 
 import numpy as np
 
 from rayflow.config import EvaluationOptions, RunConfig
-from rayflow.config.benchmarks import QUESTION, BenchmarkOptions, template_fields
+from rayflow.config.benchmarks import BenchmarkOptions
 from rayflow.config.evaluate import IntervalOptions
 from rayflow.core.ids import prompt_id
 from rayflow.core.options import build
-from rayflow.core.rows import Answered, Failure, Message, Prompt, Reasons, Responses, Scores
+from rayflow.core.rows import (
+    ASKED_COLUMN,
+    OPTION_COLUMNS,
+    Answered,
+    Failure,
+    Message,
+    Prompt,
+    Reasons,
+    Responses,
+    Scores,
+)
 from rayflow.core.schema import view
 from rayflow.engines.base import engine_needs
 from rayflow.errors import ConfigError, DataError, RewardError
@@ -31,11 +42,13 @@ from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
 from rayflow.rewards.base import reward_needs
-from rayflow.sources.base import OTHER_SPLIT
+from rayflow.sources.base import OTHER_SPLIT, RowError
+from rayflow.sources.columns.canonical import Canonical
 from rayflow.sources.decontaminate import Benchmarks
 from rayflow.sources.layouts.task_range import outside_range
+from rayflow.sources.prompt_template import IN_TEMPLATE, QUESTION, filled, template_fields
 from rayflow.sources.published import original_questions
-from rayflow.sources.read import DROPPED, Look, ignore
+from rayflow.sources.read import DROPPED, Look, ignore, read
 from rayflow.storage.artifact import Artifact, each_shard
 
 ORIGINAL = "__question__"
@@ -57,13 +70,21 @@ class BenchmarkPromptStage(PromptStage):
     def read(self, look: Look = ignore, taken: Counter[str] | None = None) -> Iterator[Prompt | Failure]:
         """The questions in order. `limit` counts those that are asked, not the rows of other splits."""
         options, count = self.options, 0
-        for row in super().read(look, taken):
+        template = options.prompt_template
+
+        def look_with_template(row: Canonical) -> None:
+            named = row.columns.given.keys() & template_fields(template or "")
+            look(replace(row, columns=row.columns.with_roles(dict.fromkeys(named, IN_TEMPLATE))))
+
+        # The template comes first: questions with one stem and other options are no duplicates.
+        rewrite = None if template is None else partial(_templated, template=template)
+        for row in read(self.source, self.writes, look_with_template, taken, rewrite):
             if isinstance(row, Failure):
                 yield row
             elif options.task_ids and (detail := outside_range(row.columns, *options.task_ids)):
                 yield Failure(prompt_id=row.prompt_id, reason=OTHER_SPLIT, detail=detail)
             else:
-                yield row if options.prompt_template is None else _templated(row, options.prompt_template)
+                yield row
                 count += 1
                 if count == options.limit:
                     return
@@ -99,20 +120,22 @@ class BenchmarkPromptStage(PromptStage):
 
 def _templated(row: Prompt, template: str) -> Prompt | Failure:
     values = row.columns | {QUESTION: row.question.strip("\n")}
-    if missing := [field for field in template_fields(template) if values.get(field) is None]:
-        detail = f"prompt_template has {{{missing[0]}}}, and the row has no such column"
-        return Failure(prompt_id=row.prompt_id, reason="missing column", detail=detail)
-    texts = {
-        key: "\n".join(map(str, each)) if isinstance(each, list) else each for key, each in values.items()
-    }
-    asked = _with_question(row, template.format_map(texts), row.columns | {ORIGINAL: row.question})
+    try:
+        text = filled(template, {name: value for name, value in values.items() if value is not None})
+    except RowError as error:
+        return Failure(prompt_id=row.prompt_id, reason=error.reason, detail=str(error))
+    asked = _with_question(row, text, row.columns | {ORIGINAL: row.question})
     return replace(asked, prompt_id=prompt_id(asked.prompt, asked.messages))
 
 
 def original(row: Any) -> Any:
     """A row with the dataset's own question, which a reward may read."""
     columns = row.columns
-    return _with_question(row, columns.pop(ORIGINAL), columns) if ORIGINAL in columns else row
+    if ORIGINAL not in columns:
+        return row
+    if any(name.lower() in OPTION_COLUMNS for name in columns):
+        columns[ASKED_COLUMN] = row.question
+    return _with_question(row, columns.pop(ORIGINAL), columns)
 
 
 def _with_question(row: Any, question: str, columns: dict[str, Any]) -> Any:

@@ -144,6 +144,11 @@ def no_prompts(source: PromptSource, refused: int, example: str, where: str = ""
         example: why the first one of them cannot.
         where: what of the source was read; all of it unless said.
     """
+    if source.without and "% of '" in example:
+        return DataError(
+            f"{source.name} holds no prompts{where}: decontamination dropped the rows that contain a benchmark's "
+            f"question, such as {example}. Use other data, remove 'without', or set decontaminate: false."
+        )
     reasons = f" (rows rejected: {refused:,}; the first: {example})" if refused else ""
     return DataError(f"{source.name} holds no prompts{where}{reasons}.")
 

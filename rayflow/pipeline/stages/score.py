@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import threading
+from collections import Counter
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
@@ -23,6 +24,7 @@ from rayflow.core.rows import (
     Reasons,
     Responses,
     Row,
+    SampledResponses,
     Scores,
     Task,
 )
@@ -35,6 +37,7 @@ from rayflow.pipeline.stages.base import (
     ShardStage,
     check_answered,
     failure_of,
+    read_rows,
     row_failure,
 )
 from rayflow.pipeline.stages.rubric import (
@@ -46,14 +49,26 @@ from rayflow.pipeline.stages.rubric import (
     judges_in,
     missing_answer,
 )
-from rayflow.rewards.base import NO_ANSWER, Reward, RewardNeeds, Scoring, close_reward, reward_needs, scored
+from rayflow.rewards.base import (
+    NO_ANSWER,
+    Reward,
+    RewardNeeds,
+    Scoring,
+    close_reward,
+    reads_reasoning,
+    reward_needs,
+    scored,
+)
+from rayflow.rewards.functions.sampled import sampled_texts
+from rayflow.rewards.guards import SETTINGS
 from rayflow.rewards.judge.reward import recorded_assessments
+from rayflow.rewards.rule import rules_in, tokenize_with
 from rayflow.runtime.activity import counted_call
 from rayflow.runtime.coroutines import exclusive_unless_waiting, gather_or_cancel
 from rayflow.runtime.hardware import gpu_to_itself
 from rayflow.runtime.waiting import notify
 from rayflow.sources.base import UNANSWERED
-from rayflow.storage.artifact import Artifact
+from rayflow.storage.artifact import Artifact, each_shard
 
 JUDGED_PROMPTS = 64
 """Prompts that a worker has in flight while a judge is waited for."""
@@ -68,13 +83,19 @@ class ScoreStage(ShardStage):
     Attributes:
         compared: whether these are one side's responses of a comparison. A prompt to which none of them came to an
             answer is then lost, not left out: its rewards are NaN (see `evaluation.win_rate.comparable`).
+        tokenizer_model: the policy, for a function that reads the token ids of responses that were not sampled.
     """
 
     reward_options: KindOptions
     compared: bool = False
+    tokenizer_model: str | None = None
 
-    reads = Responses
     _has_warned = False
+
+    @property
+    def reads(self) -> type[Row]:  # type: ignore[override]
+        """Only a function can ask for token ids and reasoning traces, which are most of a shard."""
+        return SampledResponses if any(rules_in(build("reward", self.reward_options))) else Responses
 
     def __post_init__(self) -> None:
         is_open = self.pool is not None and "in_flight" not in self.pool.model_fields_set
@@ -116,6 +137,7 @@ class ScoreStage(ShardStage):
         """Load the reward."""
         self._reward: Reward = build("reward", self.reward_options)
         self._reward.setup()
+        tokenize_with(self._reward, self.tokenizer_model)
         self._needs, self._judges = reward_needs(self._reward), judges_in(self._reward)
         # The pool starts its threads on demand, so without a judge it has none.
         self._threads, self._turn = ThreadPoolExecutor(JUDGED_PROMPTS, "score"), threading.Lock()
@@ -150,11 +172,14 @@ class ScoreStage(ShardStage):
             return counted_call(self._one, row)
 
     def _one(self, row: Responses) -> Scores | Failure:
-        if row.responses and row.unfinished.all():
+        if row.responses and row.unfinished.all() and not reads_reasoning(self._reward):
             return self._silent(row)
+        texts: Sequence[str] = row.responses
+        if isinstance(row, SampledResponses):
+            texts = sampled_texts(row.responses, row.thoughts, row.token_ids)
         try:
             with recorded_assessments() as assessments:
-                found = scored(self._reward, row, row.responses, row.cut, row.unfinished)
+                found = scored(self._reward, row, texts, row.cut, row.unfinished)
         except Exception as error:
             failure = row_failure(
                 row.prompt_id, "reward failed", error, (self._reward,), RewardError, DataError
@@ -220,7 +245,10 @@ class GivenScoreStage(ScoreStage):
     all scores the reward is never loaded.
     """
 
-    reads = Example
+    @property
+    def reads(self) -> type[Row]:  # type: ignore[override]
+        """With the data's own scores."""
+        return view(Example, SampledResponses if super().reads is SampledResponses else None)
 
     @property
     def writes(self) -> type[Row]:
@@ -250,6 +278,21 @@ class GivenScoreStage(ScoreStage):
         """End what the reward has started, if it was needed."""
         if self._loaded:
             super().close()
+
+
+def guard_advice(scores: Artifact) -> str:
+    """A sentence on the guard that lowered the most rewards, for a run with nothing to train on; "" without any."""
+    if not scores.committed:
+        return ""
+    rows = (row for index in each_shard([scores]) for row in read_rows([scores], index, Reasons))
+    counts = Counter(reason for row in rows for reason in row.reasons if reason in SETTINGS)
+    if not counts:
+        return ""
+    ((reason, number),) = counts.most_common(1)
+    return (
+        f"The guard {SETTINGS[reason]} ({reason.removeprefix('guard: ')}) lowered the reward of {number:,} responses "
+        f"with no other fault. If they are good, set guards: {{{SETTINGS[reason]}: null}} and use --force-stage score."
+    )
 
 
 def _record(needs: RewardNeeds, is_judged: bool) -> type[Any]:

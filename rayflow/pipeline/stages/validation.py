@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 from rayflow.config import RunConfig
 from rayflow.core.options import KindOptions, build
 from rayflow.core.registry import resolve
-from rayflow.core.rows import Answered, Answers, Responses
+from rayflow.core.rows import Answered, Answers, SampledResponses
 from rayflow.core.schema import from_table, to_table
 from rayflow.core.seeds import sampling_seed
 from rayflow.endpoints.scope import Account, charged_to, current_scope
@@ -27,7 +27,9 @@ from rayflow.models.chat.template import AS_GIVEN, ChatOptions, prompt_token_ids
 from rayflow.models.device_map import num_gpus_for
 from rayflow.models.kv_cache import kv_cache
 from rayflow.pipeline.stages.base import read_rows, row_failure
-from rayflow.rewards.base import close_reward, reward_needs, scores_of
+from rayflow.rewards.base import close_reward, reads_reasoning, reward_needs, scores_of
+from rayflow.rewards.functions.sampled import sampled_texts
+from rayflow.rewards.rule import rules_in
 from rayflow.runtime.activity import count_row
 from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.files import replacing
@@ -115,11 +117,11 @@ class ProxyJudge:
             count_row()
         return wins, count
 
-    async def _answers(self, engine: Engine, rows: Sequence[Answers]) -> list[Responses | DataError]:
+    async def _answers(self, engine: Engine, rows: Sequence[Answers]) -> list[SampledResponses | DataError]:
         """The policy's answers, or why there are none; all prompts are in the engine's hands together."""
         return await asyncio.gather(*(self._answer(engine, row) for row in rows))
 
-    async def _answer(self, engine: Engine, row: Answers) -> Responses | DataError:
+    async def _answer(self, engine: Engine, row: Answers) -> SampledResponses | DataError:
         seed = sampling_seed(self.seed, "validate", row.prompt_id)
         try:
             ids = prompt_token_ids(engine.tokenizer, row, self.chat)
@@ -127,7 +129,7 @@ class ProxyJudge:
         except DataError as error:
             return error
         said = split(engine.tokenizer, ids, made.responses, made.token_ids, self.chat.thoughts)
-        return Responses(
+        return SampledResponses(
             prompt_id=row.prompt_id,
             prompt=row.prompt,
             messages=row.messages,
@@ -135,10 +137,12 @@ class ProxyJudge:
             metadata=row.metadata,
             responses=said.answers,
             finish_reasons=said.endings(made.finish_reasons),
+            thoughts=said.thoughts,
+            token_ids=made.token_ids,
         )
 
 
-def _win_share(reward: Any, row: Any, made: Responses | DataError) -> float:
+def _win_share(reward: Any, row: Any, made: SampledResponses | DataError) -> float:
     """Of the policy's answers against the baseline's to one prompt."""
     if isinstance(made, DataError):
         raise made
@@ -146,8 +150,9 @@ def _win_share(reward: Any, row: Any, made: Responses | DataError) -> float:
     if reward_needs(reward).pairwise:
         return float(compare_all(reward, row, made.responses, cut, unfinished).mean())
     scores = np.full(len(cut), np.nan)
-    if not unfinished.all():
-        scores = scores_of(reward, row, made.responses, cut, unfinished)
+    if not unfinished.all() or reads_reasoning(reward):
+        texts = sampled_texts(made.responses, made.thoughts, made.token_ids)
+        scores = scores_of(reward, row, texts if any(rules_in(reward)) else made.responses, cut, unfinished)
     rewards = comparable((scores, row.rewards), (unfinished, row.unfinished))
     if rewards is None:
         raise RewardError("all responses of the policy and the baseline ended inside the reasoning trace")

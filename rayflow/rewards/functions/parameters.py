@@ -17,9 +17,10 @@ from rayflow.rewards.functions.calls import Request
 
 COLUMN = "column:"
 """In `arguments`, the prefix of a column's name."""
-RESPONSE_NAMES = ("response", "completions", "solution_str", "solution_strs", "completion")
+RESPONSE_NAMES = ("response", "completions", "solution_str", "solution_strs", "completion", "completion_ids")
 """The first of these that a function has receives the response."""
-LIST_NAMES = ("completions", "solution_strs")
+TOKEN_IDS = "completion_ids"
+LIST_NAMES = ("completions", "solution_strs", TOKEN_IDS)
 """A function with one of these takes all responses of a prompt at once, and every argument as a list."""
 ROW_NAMES = ("prompt", "target", "messages")
 VERL_NAMES = ("data_source", "ground_truth", "extra_info")
@@ -79,6 +80,7 @@ class Binding:
         takes_lists: all responses go into one call.
         as_turns: each response is a list with one assistant turn, as TRL passes it for a chat.
         by_position: what was filled by position alone: ("prompt" or "response") by parameter name.
+        needs_ids: whether it cannot be called without the responses' token ids; None if it would not take them.
     """
 
     values: dict[str, Any]
@@ -87,14 +89,23 @@ class Binding:
     takes_lists: bool
     as_turns: bool
     by_position: dict[str, str]
+    needs_ids: bool | None = None
 
-    def request(self, prompt_id: str, responses: Sequence[str], first: int = 0) -> Request:
-        """The calls for the responses from index `first` on."""
+    def request(
+        self,
+        prompt_id: str,
+        responses: Sequence[str],
+        first: int = 0,
+        token_ids: list[list[int]] | None = None,
+    ) -> Request:
+        """The calls for the responses from index `first` on; `token_ids` are of all responses."""
         texts, values = list(responses[first:]), self.values
         if self.takes_lists:
             values = {name: [value] * len(texts) for name, value in values.items()}
             turns = [[{"role": "assistant", "content": text}] for text in texts]
             values[self.response] = turns if self.as_turns else texts
+            if token_ids is not None:
+                values[TOKEN_IDS] = token_ids[first:]
         return Request(
             values=values,
             positional=self.positional,
@@ -153,7 +164,7 @@ class Signature:
         }
         offered = self._offered(prompt, columns)
         for name, parameter in self._named.items():
-            if name in values or name in (response, asked):
+            if name in values or name in (response, asked) or (name == TOKEN_IDS and self.is_trls):
                 continue
             if name in offered:
                 values[name] = offered[name]
@@ -162,7 +173,8 @@ class Signature:
         if asked is not None:
             is_column = asked in QUESTION_NAMES and not {*values} <= {*ROW_NAMES, *self._arguments}
             values[asked] = prompt.question if is_column else prompt.text
-        positional = self._positional({*values, response or ""})
+        needs_ids = self._needs_ids()
+        positional = self._positional({*values, response or "", *([TOKEN_IDS] if needs_ids else ())})
         if response is None:  # behind a decorator that takes nothing but *args
             if asked is None and "prompt" not in values:
                 values["*prompt"] = prompt.text
@@ -177,12 +189,29 @@ class Signature:
                 if name not in taken and name not in values
             }
         as_turns = response == "completions" and response not in self._arguments and prompt.prompt is None
-        return Binding(values, positional, response, self._takes_lists, as_turns, by_position)
+        return Binding(values, positional, response, self._takes_lists, as_turns, by_position, needs_ids)
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether it has the signature of TRL or verl."""
+        return self._response in (*LIST_NAMES, "solution_str")
+
+    @property
+    def is_trls(self) -> bool:
+        """Whether it has the signature of TRL."""
+        return self._response in ("completions", TOKEN_IDS)
+
+    def _needs_ids(self) -> bool | None:
+        if not self.is_trls or TOKEN_IDS in self._arguments:
+            return None
+        if TOKEN_IDS in self._named:
+            return not self._named[TOKEN_IDS].has_default
+        return False if "VAR_KEYWORD" in self._kinds else None
 
     def _offered(self, prompt: Prompt, columns: dict[str, Any]) -> dict[str, Any]:
         """Everything that a parameter receives by its name."""
         offered = _verl_values(prompt, columns) | columns | _row_values(prompt)
-        if self._response == "completions":
+        if self.is_trls:
             offered["prompts"] = prompt.prompt if prompt.prompt is not None else offered["messages"]
         if self._response == "solution_strs":
             offered |= {f"{name}s": offered[name] for name in VERL_NAMES if name in offered}

@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 
 import numpy as np
 
+from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.rewards.base import Explained, PointwiseOptions
+from rayflow.rewards.guards import OptionalGuards
 
 Gold = TypeVar("Gold")
 
@@ -42,6 +44,17 @@ class VerifierOptions(PointwiseOptions):
     """
 
     truncated: Literal["wrong", "verify"] = "wrong"
+
+
+class ConclusiveOptions(VerifierOptions):
+    """Settings of a verifier whose gold answer, tests or schema decide whether a response is right.
+
+    Attributes:
+        guards: penalties for short, repetitive, copied and off-topic responses. Each applies only if you set its
+            threshold.
+    """
+
+    guards: Annotated[OptionalGuards | None, Earlier(absent=None)] = None
 
 
 class Verifier(ABC, Generic[Gold]):

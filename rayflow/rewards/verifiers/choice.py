@@ -8,10 +8,18 @@ from typing import Literal
 
 from pydantic import Field
 
-from rayflow.core.rows import Prompt
+from rayflow.core.rows import ASKED_COLUMN, OPTION_COLUMNS, Prompt
+from rayflow.core.text import ATTACHED, with_spaces
 from rayflow.errors import RewardError
 from rayflow.rewards.verifiers.base import NO_ANSWER, RIGHT, WRONG, Verdict, Verifier
-from rayflow.rewards.verifiers.gold import ANSWER_COLUMNS, TARGET, GoldOptions, declared_columns, gold_values
+from rayflow.rewards.verifiers.gold import (
+    GOLD_COLUMNS,
+    GoldOptions,
+    column_name,
+    declared_columns,
+    gold_answers,
+    listed_in_text,
+)
 from rayflow.rewards.verifiers.markers import (
     MAX_ANSWER_CHARACTERS,
     NEGATION,
@@ -23,22 +31,25 @@ from rayflow.rewards.verifiers.markers import (
     without_reasoning,
 )
 
-GOLD_COLUMNS = (TARGET, *ANSWER_COLUMNS, "answerKey")
-
 _DECORATION = re.compile(r"\\[()\[\]]|\\[a-zA-Z]+|[\\*_`${}\"“”]")
 _ALONE = re.compile(r"[(\[']?([A-Za-z])[)\]']?[.:]?")
 _LETTER = re.compile(
     r"\(([A-Za-z])\)|(?<![\w'’/-])(?:"
     # Before a word, "A" and "I" are English.
-    r"([B-HJ-Z])|([AI])(?! (?!(?:is|or|and|because|since|as)\b)\w))(?![\w'’-]|\.\w)"
+    rf"([B-HJ-Z])|([AI])(?! (?!(?:is|or|and|because|since|as|oder)\b)[^\W{ATTACHED}]))(?![\w'’-]|\.\w)"
 )
 _ALTERNATIVE = re.compile(
-    r"(?:[,/&]|\bor|\band)(?: maybe| perhaps| possibly| option)? ?\(?([A-Z])\b(?!['’])(?! [a-z])"
+    r"(?:[,/&或和]|或者|\bor|\band)(?: maybe| perhaps| possibly| option)? ?\(?([A-Z])\b(?!['’])(?! [a-z])"
 )
+_COMBINED_OPTION = re.compile(
+    r"\(?([A-Z])(?:[.):,]*[ (-]+(?i:both|either|neither|only)(?: options?)? \(?[A-Z]\)?|[.):] [A-Z])"
+    r"(?:,? (?:and|or|nor|&)|,) \(?[A-Z]\b"
+)
+"""An option whose own text names other options, such as "C) Both A and B"."""
 _OPTION_LINE = re.compile(r"^ *\(?([A-Z])(?:[.):] |[.)]?$)", re.M)
-_JUSTIFICATION = re.compile(r"\b(?:because|since)\b|, which\b|(?:,| and) not\b")
+_JUSTIFICATION = re.compile(r"\b(?:because|since)\b|, which\b|(?:,| and) not\b|因为|而不是|而非|なぜなら")
 _COMMITMENT = re.compile(
-    r"\b(?:choose|pick|select|go with|correct|right|best|option|choice|it is|it's)\b", re.I
+    r"\b(?:choose|pick|select|go with|correct|right|best|option|choice|it is|it's)\b|选|選|正确|正しい", re.I
 )
 
 
@@ -64,7 +75,12 @@ class ChoiceVerifier(Verifier[str]):
 
     def gold(self, prompt: Prompt) -> str:
         """The right letter."""
-        name, value = next(iter(gold_values(prompt, self.options.column, GOLD_COLUMNS).items()))
+        _check_options(prompt)
+        name, value = next(iter(gold_answers(prompt, self.options.column).items()))
+        if (listed := listed_in_text(value)) and len(listed) == 1:
+            (value,) = listed
+        if isinstance(value, float) and value.is_integer():
+            value = int(value)
         text, letters = str(value).strip(), self.options.letters
         if re.fullmatch("[0-9]{1,2}", text):
             if self.options.first_index is None:
@@ -83,6 +99,10 @@ class ChoiceVerifier(Verifier[str]):
             )
         return found.pop()
 
+    def gold_column(self, prompt: Prompt) -> str:
+        """See `RewardNeeds`."""
+        return column_name(prompt, next(iter(gold_answers(prompt, self.options.column))))
+
     def gold_response(self, prompt: Prompt) -> str:
         """The right letter as a response."""
         return f"The answer is ({self.gold(prompt)})."
@@ -97,6 +117,7 @@ class ChoiceVerifier(Verifier[str]):
 
     def _chosen(self, text: str) -> set[str]:
         """The letters after the last marker; else the letter that opens the text; else the last sentence's."""
+        text = with_spaces(text)
         boxed = boxes(text)
         for marked in marked_phrases(text):
             if boxed and marked.start < boxed[-1].end:
@@ -122,7 +143,7 @@ class ChoiceVerifier(Verifier[str]):
 
     def _letters(self, phrase: str) -> set[str]:
         """The letters that a phrase chooses. The option's own text may follow its letter."""
-        if alone := _ALONE.fullmatch(phrase):
+        if alone := _ALONE.fullmatch(phrase) or _COMBINED_OPTION.match(phrase):
             found = {alone[1]}
         elif label := _OPTION_LINE.match(phrase):
             rest = phrase[label.end(1) + 1 :]
@@ -135,6 +156,21 @@ class ChoiceVerifier(Verifier[str]):
                 return set()
             found = {match[match.lastindex or 0] for match in _LETTER.finditer(phrase.replace("/", " / "))}
         return {letter.upper() for letter in found} & set(self.options.letters)
+
+
+def _check_options(prompt: Prompt) -> None:
+    """Without its options a question can only be guessed."""
+    columns = prompt.columns
+    shown = columns.get(ASKED_COLUMN) or prompt.text
+    if re.search(r"(?<!\w)(?:B[.):]|\(b\)|b\))|^B ", with_spaces(shown), re.M):
+        return
+    for name, options in columns.items():
+        is_listed = isinstance(options, list) and all(str(each) in shown for each in options)
+        if name.lower() in OPTION_COLUMNS and options and not is_listed:
+            raise RewardError(
+                f"the prompt does not list the options of the column '{name}'. Next to path, set "
+                f'prompt_template: "{{question}}\\n{{{name}}}"'
+            )
 
 
 def _plain(phrase: str) -> str:

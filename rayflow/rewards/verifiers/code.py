@@ -7,24 +7,26 @@ data that comes back, so the response sees no expected value and cannot report i
 from __future__ import annotations
 
 import importlib.util
-import math
 import re
 import signal
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import numpy as np
 from pydantic import Field
 
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, RewardError
-from rayflow.rewards.verifiers.base import RIGHT, WRONG, Verdict, Verifier, VerifierOptions
+from rayflow.rewards.base import Explained
+from rayflow.rewards.verifiers.base import RIGHT, WRONG, ConclusiveOptions, Verdict, Verifier
 from rayflow.rewards.verifiers.code_extraction import NoCodeError, extract_module, extract_script
-from rayflow.rewards.verifiers.code_programs import Exit
+from rayflow.rewards.verifiers.code_programs import Exit, values_match
 from rayflow.rewards.verifiers.code_tests import (
     DEFAULT_COLUMNS,
     ColumnNames,
     FunctionTests,
     StdioTests,
+    harness_imports,
     read_tests,
     reference_solution,
 )
@@ -32,9 +34,13 @@ from rayflow.runtime.sandbox.client import Limits, Outcome, Program, Sandbox
 
 MIB = 2**20
 MAX_RESPONSE_CHARACTERS = 200_000
+MAX_CHECKED_ROWS = 10_000
+"""Valid rows that a worker remembers, so that scoring a row again does not check it again."""
 TESTS, RESPONSE, SCRIPT = (
     f"rayflow.rewards.verifiers.code_programs:run_{name}" for name in ("tests", "response", "script")
 )
+
+_INTEGER, _NUMBER = r"[-+]?\d+", r"[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"
 
 NO_CODE = Verdict(0.0, "no code found")
 TOO_LONG = Verdict(0.0, "too long")
@@ -67,7 +73,7 @@ class _Result(NamedTuple):
 class CodeVerifier(Verifier[FunctionTests | StdioTests]):
     """1 where a response's code passes all of the row's tests, else 0."""
 
-    class Config(VerifierOptions):
+    class Config(ConclusiveOptions):
         """Verifier for Python code: 1 if the response passes all of the row's tests in a sandbox, else 0.
 
         Attributes:
@@ -75,7 +81,8 @@ class CodeVerifier(Verifier[FunctionTests | StdioTests]):
             memory_mb: memory limit in MiB, in addition to the interpreter's own memory.
             output_mb: output limit in MiB, in addition to the expected output.
             packages: installed packages that the code may import in addition to the standard library.
-            float_tolerance: the relative or absolute error allowed for decimal numbers in the expected output.
+            float_tolerance: the relative or absolute error allowed where an output or a returned value, or the
+                expected one, is no integer.
             tests_column: the column with the tests. If unset, the column names of common datasets are tried.
             setup_column: the column with setup code for the tests. If unset, the column names of common datasets
                 are tried.
@@ -110,6 +117,7 @@ class CodeVerifier(Verifier[FunctionTests | StdioTests]):
         self._column_names = ColumnNames(*named)
         self.columns = tuple(dict.fromkeys((*filter(None, named), *DEFAULT_COLUMNS)))
         self._sandboxes: dict[tuple[str, ...], Sandbox] = {}
+        self._checked: set[int] = set()
 
     def setup(self) -> None:
         """Start the sandbox and probe it.
@@ -132,16 +140,22 @@ class CodeVerifier(Verifier[FunctionTests | StdioTests]):
             self._sandboxes.popitem()[1].close()
 
     def gold(self, prompt: Prompt) -> FunctionTests | StdioTests:
-        return read_tests(prompt, self._column_names)
+        return read_tests(prompt, self._column_names, self.options.float_tolerance)
+
+    def gold_column(self, prompt: Prompt) -> str:
+        """See `RewardNeeds`."""
+        return self.gold(prompt).column
 
     def gold_response(self, prompt: Prompt) -> str | None:
         """The row's reference solution as a response; None where it has none."""
         return reference_solution(prompt, self._column_names)
 
     def check_row(self, prompt: Prompt) -> None:
-        """Raise `RewardError` unless the reference solution passes. Without one, the tests must fail without code."""
-        tests = self.gold(prompt)
-        if (reference := self.gold_response(prompt)) is not None:
+        """Raise `RewardError` unless the tests fail for code that does nothing, and pass for the reference solution."""
+        tests, reference = self.gold(prompt), self.gold_response(prompt)
+        if (key := hash((tests, reference))) in self._checked:
+            return
+        if reference is not None:
             ((verdict, detail),) = self._results(tests, [reference])
             if verdict != RIGHT:
                 setting = {TIME_LIMIT: "cpu_seconds", MEMORY_LIMIT: "memory_mb", OUTPUT_LIMIT: "output_mb"}
@@ -150,8 +164,24 @@ class CodeVerifier(Verifier[FunctionTests | StdioTests]):
                     f"the reference solution fails the tests in column '{tests.column}': {verdict.reason}"
                     + (f" ({detail})" if detail else "")
                 )
-        elif isinstance(tests, FunctionTests) and self._run_functions(tests, [""])[""].verdict == RIGHT:
-            raise RewardError(f"the tests in column '{tests.column}' pass without any code")
+        if isinstance(tests, StdioTests):
+            is_vacuous = not any(expected.strip() for _, expected in tests.cases)
+        else:
+            # With every name defined, tests that never call the response pass, and so do those that swallow errors.
+            stubs = "".join(
+                f"def {name}(*args, **kwargs): raise NotImplementedError\n" for name in tests.names
+            )
+            is_vacuous = self._run_functions(tests, [stubs])[stubs].verdict == RIGHT
+        if is_vacuous:
+            raise RewardError(f"the tests in column '{tests.column}' pass without any code that works")
+        if len(self._checked) >= MAX_CHECKED_ROWS:
+            self._checked.clear()
+        self._checked.add(key)
+
+    def explain(self, prompt: Prompt, responses: Sequence[str], cut: np.ndarray | None = None) -> Explained:
+        """An invalid row is never scored: a run checks only the first rows before it samples."""
+        self.check_row(prompt)
+        return super().explain(prompt, responses, cut)
 
     def verify(self, gold: FunctionTests | StdioTests, responses: Sequence[str]) -> list[Verdict]:
         return [result.verdict for result in self._results(gold, responses)]
@@ -175,7 +205,11 @@ class CodeVerifier(Verifier[FunctionTests | StdioTests]):
         results = {}
         for sandbox, group in groups.items():
             programs = [
-                Program(RESPONSE, {**shared, "sources": [tests.response_prelude, code]}) for code in group
+                Program(
+                    RESPONSE,
+                    {**shared, "sources": [harness_imports(tests, code), tests.response_prelude, code]},
+                )
+                for code in group
             ]
             outcomes = sandbox.run_checked(checker, programs, self._limits())
             for code, (response, checked) in zip(group, outcomes, strict=True):
@@ -262,9 +296,7 @@ def outputs_match(output: str, expected: str, tolerance: float = 0.0) -> bool:
 
 
 def _is_close(token: str, expected: str, tolerance: float) -> bool:
-    if not re.fullmatch(r"[-+]?\d*\.\d+(?:[eE][-+]?\d+)?", expected):
-        return False
-    try:
-        return math.isclose(float(token), float(expected), rel_tol=tolerance, abs_tol=tolerance)
-    except ValueError:
-        return False
+    is_integer, is_number = (
+        all(re.fullmatch(form, each) for each in (token, expected)) for form in (_INTEGER, _NUMBER)
+    )
+    return is_number and not is_integer and values_match(float(token), float(expected), tolerance)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import builtins
+import math
 import os
 import random
 import sys
@@ -33,6 +34,24 @@ class Exit(IntEnum):
     SYNTAX = 107
     DISCONNECTED = 108
     BROKEN_TESTS = 109
+
+
+def values_match(found: Any, expected: Any, tolerance: float) -> bool:
+    """Whether a value equals a JSON value. Two numbers of which one is no integer may differ by the tolerance."""
+    if isinstance(found, dict) and isinstance(expected, dict):
+        found = {str(key): each for key, each in found.items()}
+        return found.keys() == expected.keys() and all(
+            values_match(found[key], expected[key], tolerance) for key in found
+        )
+    if isinstance(found, list | tuple) and isinstance(expected, list):
+        pairs = zip(found, expected, strict=False)
+        return len(found) == len(expected) and all(values_match(*pair, tolerance) for pair in pairs)
+    are_numbers = all(
+        isinstance(each, int | float) and not isinstance(each, bool) for each in (found, expected)
+    )
+    if tolerance and are_numbers and (isinstance(found, float) or isinstance(expected, float)):
+        return math.isclose(found, expected, rel_tol=tolerance, abs_tol=tolerance)
+    return bool(found == expected)
 
 
 def run_script(job: dict[str, Any]) -> int:

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import ast
 import builtins
+import importlib
 import json
+import re
 import symtable
 import sys
 import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 from rayflow.core.rows import Prompt
@@ -30,25 +33,22 @@ ANSWER_COLUMNS = ("reward_model", "ground_truth", "target")
 DEFAULT_COLUMNS = (
     *TEST_COLUMNS,
     *ANSWER_COLUMNS,
-    *("inputs", "outputs", "fn_name", "entry_point", "prompt"),
+    *("inputs", "outputs", "fn_name", "func_name", "entry_point", "prompt", "metadata", "starter_code"),
     *("test_imports", "test_setup_code", "canonical_solution", "code"),
 )
 _CALL_TEST = """
-def _as_json(value):
-    if isinstance(value, dict):
-        return {{str(key): _as_json(each) for key, each in value.items()}}
-    return [_as_json(each) for each in value] if isinstance(value, (list, tuple)) else value
-
-import json
-_function = {function}
-for _arguments, _expected in json.loads({cases!r}):
-    _result = _as_json(_function(*_arguments))
-    assert _result == _expected or {is_wrapped} and [_result] == _expected
+import json as _json
+from rayflow.rewards.verifiers.code_programs import values_match as _values_match
+_is_method = "Solution" in globals() and {function!r} not in globals()
+for _arguments, _keywords, _expected in _json.loads({cases!r}):
+    _result = (Solution().{function} if _is_method else {function})(*_arguments, **_keywords)
+    assert any(_values_match(_each, _expected, {tolerance!r}) for _each in (_result, [_result])[: 1 + {is_wrapped}])
 """
-_FUNCTION_OR_METHOD = """
-if "Solution" in globals() and {name!r} not in globals():
-    {name} = Solution().{name}
-"""
+HARNESS_MODULES = (
+    *("typing", "string", "re", "datetime", "collections", "heapq", "bisect", "copy", "math", "random"),
+    *("statistics", "itertools", "functools", "operator", "io", "sys", "json"),
+)
+"""LeetCode and LiveCodeBench import these and all their names for a solution. Of equal names the later one wins."""
 
 
 @dataclass(frozen=True)
@@ -107,7 +107,7 @@ def reference_solution(prompt: Prompt, names: ColumnNames) -> str | None:
     return None
 
 
-def read_tests(prompt: Prompt, names: ColumnNames) -> FunctionTests | StdioTests:
+def read_tests(prompt: Prompt, names: ColumnNames, tolerance: float = 0.0) -> FunctionTests | StdioTests:
     """The tests of a row.
 
     Raises:
@@ -126,13 +126,60 @@ def read_tests(prompt: Prompt, names: ColumnNames) -> FunctionTests | StdioTests
     if isinstance(value, list) and value and all(isinstance(case, dict) for case in value):
         inputs = [case.get("input", case.get("stdin")) for case in value]
         outputs = [case.get("output", case.get("expected_output", case.get("stdout"))) for case in value]
-        value = {"inputs": inputs, "outputs": outputs, "fn_name": value[0].get("fn_name")}
+        value = value[0] | {"inputs": inputs, "outputs": outputs}
     if isinstance(value, dict) and "inputs" in value:
         cases = _cases(column, value)
-        if not (function := value.get("fn_name")):
+        if not (function := _function_name(column, value, columns, names)):
             return StdioTests(column, tuple((_stream(column, a), _stream(column, b)) for a, b in cases))
-        return _call_tests(column, function, cases)
+        signature = f"{prompt.question}\n{columns.get('starter_code')}"
+        if re.search(rf"def {re.escape(str(function))}\(.*\b(?:List|Tree)Node\b", signature):
+            raise RewardError(
+                f"column '{column}': {function} uses linked nodes, which its cases hold as lists"
+            )
+        return _call_tests(column, function, cases, tolerance)
     return _function_tests(prompt, columns, names, column, _source(column, value))
+
+
+def harness_imports(tests: FunctionTests, code: str) -> str:
+    """The imports that a contest's harness would supply for `code`. Only the names in it: each import takes time."""
+    if "Solution" not in tests.names:
+        return ""
+    known, used = _harness_names(), set(re.findall(r"(?<![\w.])\w+", f"{tests.response_prelude}\n{code}"))
+    return "\n".join(known[name] for name in sorted(known.keys() & used - set(tests.names)))
+
+
+@cache
+def _harness_names() -> dict[str, str]:
+    """An import statement by name."""
+    found = {}
+    for module in map(importlib.import_module, HARNESS_MODULES):
+        public = getattr(module, "__all__", None) or [
+            name for name in vars(module) if not name.startswith("_")
+        ]
+        found |= {
+            name: f"from {module.__name__} import {name}" for name in public if not hasattr(builtins, name)
+        }
+    return found | {name: f"import {name}" for name in HARNESS_MODULES}
+
+
+def _function_name(
+    column: str, tests: Mapping[str, Any], columns: Mapping[str, Any], names: ColumnNames
+) -> Any:
+    """The function that cases of inputs and outputs call; None where they are standard input and output."""
+    kind = tests.get("testtype") or tests.get("type")
+    if kind in ("stdin", "stdin_stdout"):
+        return None
+    for place in (tests, _from_json(tests.get("metadata")), columns, _from_json(columns.get("metadata"))):
+        if isinstance(place, Mapping) and (name := place.get("fn_name") or place.get("func_name")):
+            return name
+    entry = columns.get(names.entry_point or "entry_point")
+    if isinstance(entry, str) and entry.strip() not in ("", "main"):
+        return entry.strip().rpartition(".")[2]  # LeetCode's is "Solution().name"
+    if kind in ("functional", "function_call") or "class Solution" in str(columns.get("starter_code")):
+        raise RewardError(
+            f"column '{column}' has functional tests, and the row has no fn_name, func_name or entry_point"
+        )
+    return None
 
 
 def _find_tests(prompt: Prompt, columns: Mapping[str, Any], names: ColumnNames) -> tuple[str, Any]:
@@ -218,24 +265,42 @@ def _stream(column: str, value: Any) -> str:
     return "\n".join(map(str, lines)).replace("\r\n", "\n")
 
 
-def _call_tests(column: str, function: Any, cases: list[tuple[Any, Any]]) -> FunctionTests:
+def _call_tests(column: str, function: Any, cases: list[tuple[Any, Any]], tolerance: float) -> FunctionTests:
     """Cases with `fn_name`: lists of arguments as in APPS and TACO, or lines of JSON as in LiveCodeBench."""
     if not isinstance(function, str) or not function.isidentifier():
         raise RewardError(f"column '{column}': fn_name must be a function name, got {function!r}")
     try:
-        cases = [
-            ([json.loads(line) for line in given.splitlines()], json.loads(expected))
-            if isinstance(given, str)
-            else (list(given), expected)
-            for given, expected in cases
-        ]
-    except (ValueError, TypeError) as error:
+        calls = [_call(given, expected) for given, expected in cases]
+        encoded = json.dumps(calls)
+    except (ValueError, TypeError, SyntaxError, RecursionError) as error:
         raise RewardError(f"column '{column}': a case of {function} cannot be read: {error}") from None
-    is_wrapped = all(isinstance(expected, list) and len(expected) == 1 for _, expected in cases)
-    source = _FUNCTION_OR_METHOD.format(name=function) + _CALL_TEST.format(
-        function=function, cases=json.dumps(cases), is_wrapped=is_wrapped
-    )
-    return FunctionTests(column, (function, "Solution"), source, "", "from typing import *", "", ())
+    is_wrapped = all(isinstance(expected, list) and len(expected) == 1 for *_, expected in calls)
+    source = _CALL_TEST.format(function=function, cases=encoded, is_wrapped=is_wrapped, tolerance=tolerance)
+    return FunctionTests(column, (function, "Solution"), source, "", "", "", ())
+
+
+def _call(given: Any, expected: Any) -> tuple[list[Any], dict[str, Any], Any]:
+    """A case's arguments, keyword arguments and expected value."""
+    if isinstance(given, dict):
+        return [], given, expected
+    if not isinstance(given, str):
+        return given if isinstance(given, list) else [given], {}, expected
+    expected = _literal(expected) if isinstance(expected, str) else expected
+    with suppress(ValueError):
+        return [json.loads(line) for line in given.splitlines()], {}, expected
+    # As Python writes a call: "[1, 2], 3" or "nums = [1, 2], k = 3".
+    call: Any = ast.parse(f"f({','.join(given.splitlines())})", mode="eval").body
+    if not isinstance(call, ast.Call):
+        raise ValueError(f"{given[:80]!r} is no list of arguments")
+    keywords = {str(each.arg): _literal(ast.unparse(each.value)) for each in call.keywords}
+    return [_literal(ast.unparse(each)) for each in call.args], keywords, expected
+
+
+def _literal(text: str) -> Any:
+    try:
+        return json.loads(text)
+    except ValueError:
+        return ast.literal_eval(text.strip())
 
 
 def _function_tests(

@@ -76,6 +76,10 @@ class ConstraintsVerifier(Verifier[list[Constraint]]):
             )
         return [_constraint(name, _parsed(each) or {}) for name, each in zip(names, arguments, strict=True)]
 
+    def gold_column(self, prompt: Prompt) -> str:
+        """See `RewardNeeds`."""
+        return self.columns[0]
+
     def verify(self, gold: list[Constraint], responses: Sequence[str]) -> list[Verdict]:
         """See `Verifier.verify`."""
         return [self._verdict(gold, response) for response in responses]

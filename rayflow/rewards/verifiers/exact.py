@@ -4,15 +4,21 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Sequence
-from typing import Literal
+from typing import Annotated, Literal
 
+from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.errors import RewardError
 from rayflow.rewards.verifiers.base import NO_ANSWER, RIGHT, WRONG, Verdict, Verifier
-from rayflow.rewards.verifiers.gold import ANSWER_COLUMNS, TARGET, GoldOptions, declared_columns, gold_values
+from rayflow.rewards.verifiers.gold import (
+    GOLD_COLUMNS,
+    GoldOptions,
+    column_name,
+    declared_columns,
+    gold_answers,
+    listed_in_text,
+)
 from rayflow.rewards.verifiers.markers import last_marked, without_reasoning
-
-GOLD_COLUMNS = (TARGET, *ANSWER_COLUMNS, "answers")
 
 
 class ExactVerifier(Verifier[frozenset[str]]):
@@ -26,12 +32,16 @@ class ExactVerifier(Verifier[frozenset[str]]):
             ignore_case: compare case-insensitively, so that "Paris" equals "paris".
             ignore_punctuation: ignore punctuation, so that "Paris." equals "Paris". Signs and separators in numbers
                 still count.
+            list_in_text: what a gold answer such as '["Rome", "Roma"]' is where it is text, as in a CSV cell: a list
+                of "alternatives", or the "literal" response. If unset, such a row fails unless the column is `answers`
+                or `targets`.
         """
 
         kind: str = "exact"
         extraction: Literal["whole", "marked"] = "whole"
         ignore_case: bool = False
         ignore_punctuation: bool = False
+        list_in_text: Annotated[Literal["alternatives", "literal"] | None, Earlier(absent=None)] = None
 
     def __init__(self, options: Config) -> None:
         super().__init__(options)
@@ -39,9 +49,16 @@ class ExactVerifier(Verifier[frozenset[str]]):
 
     def gold(self, prompt: Prompt) -> frozenset[str]:
         """The accepted texts, normalized."""
-        name, value = next(iter(gold_values(prompt, self.options.column, GOLD_COLUMNS).items()))
+        name, value = next(iter(gold_answers(prompt, self.options.column).items()))
+        if self.options.list_in_text != "literal" and (listed := listed_in_text(value)):
+            if self.options.list_in_text is None and name.lower() not in ("answers", "targets"):
+                raise RewardError(
+                    f"the gold answer {value!r:.80} in '{name}' is a list written as text. Set the reward's "
+                    "list_in_text to 'alternatives' to accept each item, or to 'literal' to require that text"
+                )
+            value = listed
         values = value if isinstance(value, list) else [value]
-        if not all(type(each) in (str, int, float) for each in values):
+        if not all(type(each) in (str, int, float, bool) for each in values):
             raise RewardError(
                 f"the gold answer in '{name}' must be a string or a list of strings, not {value!r:.80}. Set the "
                 f"reward's 'column' to the column with the text, such as '{name}.text'"
@@ -50,6 +67,16 @@ class ExactVerifier(Verifier[frozenset[str]]):
         if not accepted:
             raise RewardError(f"the gold answer {value!r:.80} in '{name}' is empty after normalization")
         return accepted
+
+    def gold_column(self, prompt: Prompt) -> str:
+        """See `RewardNeeds`."""
+        return column_name(prompt, next(iter(gold_answers(prompt, self.options.column))))
+
+    def gold_warnings(self, prompts: Sequence[Prompt]) -> list[str]:
+        """See `RewardNeeds`. A placeholder may also be the answer that is meant, so its row does not fail."""
+        if count := sum(self.gold(each) in ({"n/a"}, {"N/A"}, {"nan"}, {"NaN"}) for each in prompts):
+            return [f"The gold answer is n/a or NaN in {count:,} rows. If that means unknown, remove them."]
+        return []
 
     def gold_response(self, prompt: Prompt) -> str:
         """An accepted text as a response."""

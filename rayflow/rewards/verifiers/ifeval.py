@@ -18,7 +18,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field, StringConstraints
 
-from rayflow.core.text import find_words, is_unspaced, split_words
+from rayflow.core.text import ATTACHED, find_words, is_unspaced, split_words
 from rayflow.errors import MissingPackageError
 
 _RELATIONS = {
@@ -35,6 +35,7 @@ _ENGLISH = frozenset(
 _ABBREVIATIONS = re.compile(
     r"\b(?:Mrs?|Ms|Dr|Prof|St|Jr|Sr|vs|Inc|Ltd|(?:[A-Za-z]\.){1,4}[A-Za-z]|[A-HJ-Z])\."
 )
+_IN_WORD = rf"[^\W_{ATTACHED}]"
 _LIST_NUMBER = re.compile(r"^[ \t]*\d+\.(?=\s)", re.MULTILINE)
 _SENTENCE_END = re.compile(r"[.!?…][\"'”’)\]*]{0,4}(?:\s|$)|[。！？।]")
 _BULLET = re.compile(r"^[ \t]*[*+-][ \t]+(?![-* \t]*$)", re.MULTILINE)
@@ -92,7 +93,7 @@ def _is_english(text: str) -> bool:
 def _occurrences(keyword: str, text: str) -> int:
     """How often a word or phrase stands in a text as a whole, in any case."""
     before, after = (each.isalnum() and not is_unspaced(each) for each in (keyword[0], keyword[-1]))
-    pattern = r"(?<![^\W_])" * before + re.escape(keyword) + r"(?![^\W_])" * after
+    pattern = f"(?<!{_IN_WORD})" * before + re.escape(keyword) + f"(?!{_IN_WORD})" * after
     return len(re.findall(pattern, text, re.IGNORECASE))
 
 
@@ -153,7 +154,7 @@ def number_placeholders(response: str, num_placeholders: Count) -> bool:
 
 def postscript(response: str, postscript_marker: Text) -> bool:
     marker = re.escape(postscript_marker.rstrip(".")).replace(r"\.", r"\. ?")
-    return re.search(rf"(?<![^\W_]){marker}(?![^\W_])\W*\w", response, re.IGNORECASE) is not None
+    return re.search(rf"(?<!{_IN_WORD}){marker}(?!{_IN_WORD})\W*\w", response, re.IGNORECASE) is not None
 
 
 def number_bullet_lists(response: str, num_bullets: Count) -> bool:

@@ -94,6 +94,11 @@ class JsonSchemaVerifier(Verifier[str]):
             raise RewardError(f"the schema in '{name}' cannot be used: {problem}")
         return text
 
+    def gold_column(self, prompt: Prompt) -> str:
+        """See `RewardNeeds`; "" for the schema of the settings."""
+        is_in_row = self.options.schema is None
+        return next(iter(gold_values(prompt, self.options.column, SCHEMA_COLUMNS))) if is_in_row else ""
+
     def verify(self, gold: str, responses: Sequence[str]) -> list[Verdict]:
         """One verdict for each response."""
         return [self._library.verdict(gold, self._json_text(response)) for response in responses]

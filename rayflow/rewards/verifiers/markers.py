@@ -16,14 +16,23 @@ MAX_MARKERS = 50
 """Only the last ones are read."""
 
 SEVERAL = Verdict(0.0, "several answers")
-NEGATION = re.compile(r"\b(?:not|never|cannot|neither|nor|wrong|incorrect)\b|n['’]t\b", re.I)
-ALTERNATIVE = re.compile(r"\b(?:or|alternatively|perhaps|maybe|possibly)\b", re.I)
+NEGATION = re.compile(
+    r"\b(?:not|never|cannot|neither|nor|wrong|incorrect|nicht|keine?|pas|no es|não|non è|niet|не)\b|n['’]t\b"
+    r"|不是|并非|不等于|不为|不对|不正确|不选|では(?:ない|ありません)|じゃない|아닙|아니|ไม่ใช่",
+    re.I,
+)
+ALTERNATIVE = re.compile(
+    r"\b(?:or|alternatively|perhaps|maybe|possibly|oder|ou|или)\b|或|または|또는|หรือ", re.I
+)
 _CORRECTION = re.compile(
     r"\b(?:wait|actually|mistake|error|correct\w*|no|wrong|instead|rather|sorry|oops|mean|\w*check\w*)\b",
     re.I,
 )
-_LIST_SEPARATOR = re.compile(r"\\(?:text|mbox|q?quad)|\band\b")
-_NEGATED_BOX = re.compile(r"(?:\bnot|n['’]t(?: be)?|\\neq?)(?: be| equal to)?[\s$*]*(?:\\[(\[])?\s*$", re.I)
+_LIST_SEPARATOR = re.compile(r"\\(?:text|mbox|q?quad)|\band\b|[和与と]")
+_NEGATED_BOX = re.compile(
+    r"(?:\bnot|\bnicht|\bpas|不是|不等于|n['’]t(?: be)?|\\neq?)(?: be| equal to)?[\s$*]*(?:\\[(\[])?\s*$",
+    re.I,
+)
 _BOX = re.compile(r"\\(?:boxed|fbox|framebox)(?![a-zA-Z])\s*")
 _BRACE = re.compile(r"\\.|[{}]", re.S)
 _UNBRACED = re.compile(r"[^$\s]+")
@@ -31,13 +40,17 @@ _MARKER = re.compile(
     r"(?P<tag><answer>)|(?P<hashes>(?<!#)####(?!#))|(?P<letter>^A:)"
     r"|\banswer[*_ ]{0,4}[:：=]|\bcorrect (?:option|choice) is\b:?"
     r"|\banswer(?: to [^.\n]{1,40}?)?[*_]{0,2} (?:is|would be|will be|should be|must be)\b[*_ ]{0,4}:?"
-    r"|\banswer[*_ ]{0,4}$(?<![a-z] answer)|\bfinal answer[*_ ]{0,4}$|答案[是为]?[:：]?",
+    r"|\banswer[*_ ]{0,4}$(?<![a-z] answer)|\bfinal answer[*_ ]{0,4}$"
+    r"|答案(?:应该?|就)?[是为為]?[:：]?|(?:故|应|所以|因此)选[:：]?|(?:答え|正解)(?:は|[:：])|정답은|คำตอบคือ"
+    r"|(?:\b(?:antwort|antwoord|réponse|respuesta|resposta|risposta|ответ|jawaban|jibu)|答|解答|回答|정답|답변?|คำตอบ"
+    r"|उत्तर|উত্তর|الإجابة)[*_ \u00a0]{0,4}[:：]"
+    r"|\b(?:antwort (?:ist|lautet)|réponse est|respuesta (?:correcta )?es|resposta é|risposta è)\b:?",
     re.I | re.M,
 )
 _HEADING = re.compile(r"[^\W\d_]{3}")
 _DISPLAY_MATH = re.compile(r"\\\[.*?\\\]|\$\$.*?\$\$", re.S)
 _ABBREVIATION = r"(?<!\b[ap]\.m\.)(?<!\b(?:Mr|Ms|Dr)\.)(?<!\bMrs\.)"
-_SENTENCE_END = re.compile(rf"(?<=[.!?]){_ABBREVIATION}[*_]{{0,2}}\s+(?=[*_]{{0,2}}[A-Z])|\n|(?<=。)")
+_SENTENCE_END = re.compile(rf"(?<=[.!?]){_ABBREVIATION}[*_]{{0,2}}\s+(?=[*_]{{0,2}}[A-Z])|\n|(?<=[。！？])")
 
 
 class Marked(NamedTuple):

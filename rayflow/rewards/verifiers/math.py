@@ -10,16 +10,30 @@ import math
 import re
 from collections.abc import Sequence
 from fractions import Fraction
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
 from pydantic import Field
 
+from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.errors import RewardError
 from rayflow.rewards.verifiers.base import NO_ANSWER, RIGHT, WRONG, Verdict, Verifier
-from rayflow.rewards.verifiers.gold import ANSWER_COLUMNS, TARGET, GoldOptions, declared_columns, gold_values
+from rayflow.rewards.verifiers.gold import (
+    GOLD_COLUMNS,
+    GoldOptions,
+    column_name,
+    declared_columns,
+    gold_answers,
+    listed_in_text,
+)
 from rayflow.rewards.verifiers.limited import LimitedCheck, installed_version
 from rayflow.rewards.verifiers.markers import MAX_ANSWER_CHARACTERS, SEVERAL
+from rayflow.rewards.verifiers.math_cells import (
+    DecimalSeparator,
+    cell_problem,
+    separator_warning,
+    with_decimal_points,
+)
 from rayflow.rewards.verifiers.math_extraction import (
     MAX_TEXT_WORDS,
     NUMBER_WORDS,
@@ -36,16 +50,20 @@ from rayflow.rewards.verifiers.math_notation import (
     plain_characters,
     read_number,
     read_quantity,
+    split_parts,
     split_tuple,
 )
 
-GOLD_COLUMNS = (TARGET, *ANSWER_COLUMNS, "solution")
 WRONG_UNIT = Verdict(0.0, "wrong unit")
 
 _LETTER = re.compile(r"\(([A-Z])\)|([A-Z])")
 _LABELLED_OPTION = re.compile(r"(?:\\text\w*\{ ?)?\(([A-Z])\)(?!.*\([A-Z]\))")
 _WORDS = re.compile(r"[^\W\d_]{2,}(?:[ '-][^\W\d_]+)*")
 _TIME_OF_DAY = re.compile(r"\d\d?(?::\d\d)? ?(?:\\text\{ ?)?[ap]\.?m\.?\}?", re.I)
+_CLOCK = re.compile(r"\d\d?(?::[0-5]\d){1,2}")
+_ASKS_RATIO = re.compile(r"\b(?:ratio|odds|scale|proportion)|比", re.I)
+_ASSIGNMENT = re.compile(r"([a-zA-Z]|\\[a-zA-Z]+) ?=([^=]+)")
+_AND = re.compile(r",? ?(?:\\text\{ ?and ?\}|\band\b|和)")
 _ASKS_PERCENT = re.compile(
     r"\b(?:what|which|how many|how much|as an?|in|nearest(?: whole)?|(?:is|was|find|calculate) the)"
     r" (?:percent|%)",
@@ -72,11 +90,14 @@ class MathVerifier(Verifier[MathGold]):
             extraction: the answer of a response that does not mark one. "marked": none; "conclusion": the value in
                 its last sentence; "last_number": its last number.
             cpu_seconds: CPU time limit for comparing one answer.
+            decimal_separator: how gold answers write decimals. With ",", "1.234,5" is one number; with ".", "3,5" is
+                a list of two. If unset, "." is assumed, and a row with a gold answer such as "3,5" fails.
         """
 
         kind: str = "math"
         extraction: Extraction = "conclusion"
         cpu_seconds: float = Field(default=5.0, gt=0)
+        decimal_separator: Annotated[DecimalSeparator | None, Earlier(absent=None)] = None
 
         def identity(self) -> dict[str, Any]:
             """The settings, and the version of the library that compares."""
@@ -101,25 +122,52 @@ class MathVerifier(Verifier[MathGold]):
         self._library.close()
 
     def gold(self, prompt: Prompt) -> MathGold:
-        """The first value that is an answer by itself; else the marked answer of the first worked solution."""
-        values = gold_values(prompt, self.options.column, GOLD_COLUMNS)
-        texts = {name: _gold_text(name, value) for name, value in values.items()}
-        marked = {name: find_answer(text) for name, text in texts.items()}
-        answers = [(name, text) for name, text in texts.items() if not marked[name] and _is_answer(text)]
-        answers += [(name, self._joined(parts)) for name, parts in marked.items() if parts]
-        if not answers:
-            name, text = next(iter(texts.items()))
-            raise RewardError(
-                f"'{name}' has no final answer: {text[-80:]!r}. Give the answer alone, in \\boxed{{}} or after "
-                "'####', or set the reward's 'column'"
-            )
-        name, answer = answers[0]
+        """The answer of the first gold column that has one: alone, or marked in a worked solution."""
+        name, answer = self._gold_answer(prompt)
         quantity = read_quantity(answer)
-        if not (read_number(quantity.formula) or _letter(quantity) or _is_text(quantity)):
-            problem = self._library.gold_problem(quantity.formula) if quantity.formula else "it is empty"
-            if problem:
-                raise RewardError(f"the gold answer {answer[:80]!r} in '{name}' cannot be read: {problem}")
+        if problem := self._problem(quantity):
+            raise RewardError(f"the gold answer {answer[:80]!r} in '{name}' cannot be read: {problem}")
         return MathGold(quantity, prompt.question, answer)
+
+    def _problem(self, quantity: Quantity) -> str:
+        formula = quantity.formula
+        if read_number(formula) or _letter(quantity) or _is_text(quantity) or _CLOCK.fullmatch(formula):
+            return ""
+        _, parts = split_tuple(formula) or ("", split_parts(formula, ";"))
+        if ";" in formula and len(parts) > 1:
+            return next(filter(None, (self._problem(read_quantity(part)) for part in parts)), "")
+        return self._library.gold_problem(formula) if formula else "it is empty"
+
+    def _gold_answer(self, prompt: Prompt) -> tuple[str, str]:
+        separator, problem = self.options.decimal_separator, ""
+        for name, value in gold_answers(prompt, self.options.column).items():
+            text = _gold_text(name, value)
+            if doubt := cell_problem(text, prompt.question, separator):
+                raise RewardError(f"the gold answer {text[:80]!r} in '{name}' {doubt}")
+            if separator == "," and isinstance(value, str):
+                text = with_decimal_points(text)
+            if marked := find_answer(text):
+                return name, self._joined(marked)
+            if _is_answer(text):
+                return name, text
+            problem = problem or f"'{name}' has no final answer: {text[-80:]!r}"
+        raise RewardError(
+            f"{problem}. Give the answer alone, in \\boxed{{}} or after '####', or set the reward's 'column'"
+        )
+
+    def gold_column(self, prompt: Prompt) -> str:
+        """See `RewardNeeds`."""
+        return column_name(prompt, self._gold_answer(prompt)[0])
+
+    def gold_warnings(self, prompts: Sequence[Prompt]) -> list[str]:
+        """See `RewardNeeds`."""
+        cells = (next(iter(gold_answers(each, self.options.column).values())) for each in prompts)
+        texts = [each for each in cells if isinstance(each, str) and len(each) < 40]
+        return (
+            [warning]
+            if self.options.decimal_separator is None and (warning := separator_warning(texts))
+            else []
+        )
 
     def gold_response(self, prompt: Prompt) -> str:
         """The gold answer as a response."""
@@ -127,6 +175,16 @@ class MathVerifier(Verifier[MathGold]):
 
     def verify(self, gold: MathGold, responses: Sequence[str]) -> list[Verdict]:
         """One verdict for each response. Responses with the same final answer share one comparison."""
+        if self.options.decimal_separator != ",":
+            return self._verdicts(gold, responses)
+        # A model may write "1.234" in either convention.
+        first, second = (
+            self._verdicts(gold, [with_decimal_points(each, keep) for each in responses])
+            for keep in (False, True)
+        )
+        return [RIGHT if other == RIGHT else one for one, other in zip(first, second, strict=True)]
+
+    def _verdicts(self, gold: MathGold, responses: Sequence[str]) -> list[Verdict]:
         answers = [find_answer(response, self.options.extraction, gold.question) for response in responses]
         verdicts = {answer: self._verdict(gold, answer) for answer in dict.fromkeys(answers)}
         return [verdicts[answer] for answer in answers]
@@ -141,7 +199,7 @@ class MathVerifier(Verifier[MathGold]):
             return self._compare(gold, answer[0]) if answer else NO_ANSWER
         if all(self._compare(gold, part).reward for part in answer):
             return RIGHT
-        is_list = re.search(r",|\\pm|\b(?:and|or)\b", gold.quantity.formula) is not None
+        is_list = re.search(r"[,;]|\\pm|\b(?:and|or)\b", gold.quantity.formula) is not None
         if not is_list or read_number(gold.quantity.formula):
             return SEVERAL
         return self._compare(gold, ", ".join(answer)[:MAX_ANSWER_CHARACTERS])
@@ -156,11 +214,15 @@ class MathVerifier(Verifier[MathGold]):
         if _is_text(expected):
             return RIGHT if _folded(expected.formula) == _folded(given.formula) else WRONG
         number = read_number(expected.formula)
+        if number is None and (verdict := self._compare_parts(gold, answer)):
+            return verdict
         if "=" not in expected.formula and (result := _result(answer)) != answer:
             given = read_quantity(result)
         if expected.unit and not given.unit:  # beside a gold answer with a unit, "5m" is no product
             given = read_quantity(re.sub(r"(?<=\d)(?=[mgshl]$)", " ", answer)) if "=" not in answer else given
-        if number and (other := read_number(given.formula)):
+        if number and (
+            other := read_number(given.formula) or read_number(with_decimal_points(given.formula))
+        ):
             return _compare_numbers(gold, number, given, other)
         if expected.unit and given.unit and expected.unit != given.unit:
             return WRONG_UNIT
@@ -177,14 +239,79 @@ class MathVerifier(Verifier[MathGold]):
         first, second = split_tuple(gold.quantity.formula), split_tuple(given.formula)
         if not first or not second or first[0] != second[0] or len(first[1]) != len(second[1]):
             return None
-        for expected, element in zip(first[1], second[1], strict=True):
-            verdict = self._compare(gold._replace(quantity=read_quantity(expected)), element)
-            if verdict != RIGHT:
-                return verdict
-        return RIGHT
+        return self._compare_in_order(gold, first[1], second[1])
+
+    def _compare_in_order(self, gold: MathGold, expected: Sequence[str], given: Sequence[str]) -> Verdict:
+        if len(expected) != len(given):
+            return WRONG
+        pairs = zip(expected, given, strict=True)
+        verdicts = (self._compare(gold._replace(quantity=read_quantity(a)), b) for a, b in pairs)
+        return next((verdict for verdict in verdicts if verdict != RIGHT), RIGHT)
+
+    def _compare_parts(self, gold: MathGold, answer: str) -> Verdict | None:
+        """Compare an answer whose parts have an order, names or repeats, which Math-Verify ignores; else None."""
+        whole, answer = (_listed(each) for each in (gold.text if gold.quantity.unit else "", answer))
+        formula = gold.quantity.formula
+        if not re.search("[,;:]", formula):
+            return None
+        # The last part's unit was taken for the unit of the whole.
+        formula = whole if whole.startswith(formula) else formula
+        bracketed = split_tuple(answer)
+        given = bracketed[1] if bracketed else split_parts(answer, ";" if ";" in answer else ",")
+        is_ordered = len(split_parts(formula, ";")) > 1
+        expected = split_parts(formula, ";" if is_ordered else ",")
+        if len(expected) == 1:
+            return self._compare_colons(gold, read_quantity(_result(answer)).formula)
+        if (values := _assignments(expected)) is not None:
+            if (named := _assignments(given)) is not None and named.keys() == values.keys():
+                given = [named[name] for name in values]
+            elif "=" in answer:
+                return None if named is None else WRONG
+            return self._compare_in_order(gold, list(values.values()), given)
+        if is_ordered:
+            return self._compare_in_order(gold, expected, given)
+        if len(set(expected)) == len(expected):
+            return None
+        for part in expected:
+            matches = (each for each in given if self._compare_in_order(gold, [part], [each]) == RIGHT)
+            if (match := next(matches, None)) is None:
+                return WRONG
+            given.remove(match)
+        return WRONG if given else RIGHT
+
+    def _compare_colons(self, gold: MathGold, formula: str) -> Verdict | None:
+        """Times of day, and ratios of three or more parts. A ratio of two is the division that Math-Verify reads."""
+        expected, given = split_parts(gold.quantity.formula, ":"), split_parts(formula, ":")
+        if _CLOCK.fullmatch(":".join(expected)) and not _ASKS_RATIO.search(gold.question):
+            numbers = [int(each) for each in re.findall(r"\d{1,9}", formula)]
+            return RIGHT if [int(each) for each in expected] in (numbers, [*numbers, 0]) else WRONG
+        if len(expected) < 3:
+            return None
+        if self._compare_in_order(gold, expected, given) == RIGHT:
+            return RIGHT
+        first, second = (
+            [rf"\frac{{{each}}}{{{parts[0]}}}" for each in parts[1:]] for parts in (expected, given)
+        )
+        return self._compare_in_order(gold, first, second)
+
+
+def _listed(answer: str) -> str:
+    """An answer of several parts without its delimiters, and with a comma for "and"."""
+    return (
+        _AND.sub(",", re.sub(r"\\[,;:! ]|\\q?quad|\\left|\\right|(?<!\\)\$", " ", answer))
+        .strip(" .")
+        .replace("  ", " ")
+    )
+
+
+def _assignments(parts: Sequence[str]) -> dict[str, str] | None:
+    """The values by name in "x = 1, y = 2"; None unless each part names another variable."""
+    found = {match[1]: match[2].strip() for part in parts if (match := _ASSIGNMENT.fullmatch(part))}
+    return found if len(found) == len(parts) else None
 
 
 def _gold_text(name: str, value: Any) -> str:
+    value = listed_in_text(value) or value
     if isinstance(value, list) and len(value) == 1:
         (value,) = value
     if isinstance(value, str):
@@ -201,6 +328,9 @@ def _is_answer(text: str) -> bool:
     formula = read_quantity(text).formula
     if _WORDS.fullmatch(formula):
         return len(formula.split()) <= MAX_TEXT_WORDS
+    parts = split_parts(text, ";")
+    if len(parts) > 1:
+        return all(map(_is_answer, parts))
     is_one_line = "\n" not in text or "\\begin" in text
     return is_one_line and not has_prose(re.sub(r"\b(?:and|or)\b|[a-z]{3}(?= ?[-+^=/}]|$)", "", formula))
 
@@ -216,6 +346,10 @@ def _is_text(quantity: Quantity) -> bool:
     if quantity.is_text or _TIME_OF_DAY.fullmatch(formula):
         return bool(formula) and read_number(formula) is None
     is_product = len(formula) <= 3 and formula.islower() and formula not in ("yes", "no", "odd")
+    is_product |= (
+        re.fullmatch(r"(?!No)[A-Z][a-z]|[a-z][A-Z][a-zA-Z]?|[A-Z]{2}[a-z]|[A-Z][a-z][A-Z]", formula)
+        is not None
+    )
     return _WORDS.fullmatch(formula) is not None and not is_product
 
 

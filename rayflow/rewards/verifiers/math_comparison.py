@@ -21,12 +21,18 @@ LATEX = LatexExtractionConfig(
     boxed_match_priority=0,
     normalization_config=NormalizationConfig(units=False, malformed_operators=True, nits=True, boxed="all"),
 )
+_TOKEN = re.compile(
+    r"\\(?:text\w*|math\w+|operatorname|begin|end)\s*\{[^{}]*\}|\\[a-zA-Z]+|[a-zA-Z]{3,}\(|[a-zA-Z]"
+)
+_CAPITAL = re.compile(r"[A-Z]|\\(?:Delta|Theta|Lambda|Xi|Sigma|Phi|Psi|Omega)")
 CLEARED_EVERY = 2000
 """Distinct formulas between two clearings of SymPy's caches, whose entries can be large."""
 
 
 def check(gold: str, answer: str | None = None) -> str:
     """Why the answer differs from the gold answer, or why the gold answer alone is unusable; "" if all is well."""
+    if answer is not None:
+        gold, answer = _case_sensitive(gold, answer)
     expected = _parsed(gold)
     if answer is None:
         return "" if expected is not None else "Math-Verify cannot parse it"
@@ -43,6 +49,16 @@ def check(gold: str, answer: str | None = None) -> str:
     rounding = min(max(6, decimals), 14)
     is_equal = verify(expected, given, rounding, allow_set_relation_comp=True, timeout_seconds=None)
     return "" if is_equal else WRONG
+
+
+def _case_sensitive(gold: str, answer: str) -> tuple[str, str]:
+    """The library reads R as r. Where both occur, the capital becomes a letter that neither formula uses."""
+    tokens = set(_TOKEN.findall(f"{gold} {answer}"))
+    capitals = sorted(each for each in tokens if _CAPITAL.fullmatch(each) and each.lower() in tokens)
+    unused = (letter for letter in "zywvuqpkjhgmnrstba" if not {letter, letter.upper()} & tokens)
+    names = {capital: f" {letter}" for capital, letter in zip(capitals, unused, strict=False)}
+    gold, answer = (_TOKEN.sub(lambda match: names.get(match[0], match[0]), each) for each in (gold, answer))
+    return gold, answer
 
 
 @lru_cache(maxsize=256)

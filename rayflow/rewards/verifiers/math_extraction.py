@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from typing import Literal
 
+from rayflow.core.text import ATTACHED
 from rayflow.rewards.verifiers.markers import (
     ALTERNATIVE,
     MAX_ANSWER_CHARACTERS,
@@ -43,7 +44,7 @@ _UNIT = "|".join(
 _VALUE = re.compile(
     r"\$\$(?P<a>[^$]+)\$\$|(?<!\\)\$(?P<b>[^$]+)\$(?!\d)|\\\((?P<c>.+?)\\\)|\\\[(?P<d>.+?)\\\]"
     rf"|(?<![\w.^])(?P<plain>-?{_TERM}(?:(?: ?(?:[-+*/:x]|\\times|\\cdot|\\div) ?){_TERM})*"
-    rf"(?: ?\\?%| percent\b|\^\\circ| ?(?:{_UNIT})\b(?:\^\d)?|[a-z]\b|!(?=.))?)"
+    rf"(?: ?\\?%| percent\b|\^\\circ| ?(?:[平立]方)?(?:{_UNIT})(?:\b|(?<=[{ATTACHED}]))(?:\^\d)?|[a-z]\b|!(?=.))?)"
 )
 _CALCULATOR_NOTE = re.compile(r"<<[^<>]{0,200}>>")
 _EMPHASIS = re.compile(r"(?<![\w)])\*\*|\*\*(?![\w(])|`|__")
@@ -51,11 +52,16 @@ _OR_NUMBER = re.compile(
     rf"(?:\\[)\]]|[\s$,(])*or (?:maybe |perhaps |possibly )?({_NUMBER}(?:/\d+)?(?:\\?%)?)"
 )
 _JUSTIFICATION = re.compile(
-    r",? \(?\b(?:because|since|which|as|but|given)\b|(?:,| and| \() ?not\b|;(?= [a-z]{2})"
+    r",? \(?\b(?:because|since|which|as|but|given)\b|(?:,| and| \() ?not\b|;(?= [a-z]{2})|,? ?(?:因为|而不是|而非)"
 )
-_BOUND = re.compile(r"\b(?:between|than|at (?:least|most)|except|unless|anything but|and a half)\b", re.I)
+_BOUND = re.compile(
+    r"\b(?:between|than|at (?:least|most)|except|unless|anything but|and a half)\b"
+    "|不到|超过|至少|至多|大于|小于|以上|以下",
+    re.I,
+)
 _DOUBT = re.compile(
-    r"\b(?:perhaps|maybe|possibly|might|could be|may be|either|guess|suppose|assume)\b|\?", re.I
+    r"\b(?:perhaps|maybe|possibly|might|could be|may be|either|guess|suppose|assume)\b|[?？]|可能|也许|かもしれ",
+    re.I,
 )
 _SUBJECT = re.compile(r"\bnot (?!be\b)[a-z]+|\bnot be [a-z]+|\b(?!my\b)[a-z]{2,} guess\b", re.I)
 """A negation or doubt that is only the subject of the sentence if the question has the same words."""
@@ -67,7 +73,7 @@ _CIRCUMSTANCE = re.compile(
     r"|(?:cost|price|value|area|weight) of|(?:after|before|by) \w+ing) $",
     re.I,
 )
-_CLOSED_ENDING = re.compile(r"(?:[.!。][\"')*]*|[\d%$)\]}]|\\circ|\\pi)$")
+_CLOSED_ENDING = re.compile(rf"(?:[.!。！][\"')*]*|\d [{ATTACHED}]{{1,4}}|[\d%$)\]}}]|\\circ|\\pi)$")
 _TRAILING_WORDS = re.compile(r"[\d%$)}] ?((?:[a-zA-Z']+[ /]){0,5}[a-zA-Z']+)$")
 _UNFINISHED = re.compile(
     r"\b(?:and|then|so|but|which|because|to|plus|minus)\b"
@@ -138,7 +144,7 @@ def _marked_value(phrase: str, question: str, *, after_box: bool) -> Answer:
     if values[0][0] == 0 and "=" not in phrase:
         listed = 1
         while listed < len(values) and re.fullmatch(
-            r",? ?(?:and )?", phrase[values[listed - 1][1] : values[listed][0]]
+            r",? ?(?:and |和 )?", phrase[values[listed - 1][1] : values[listed][0]]
         ):
             listed += 1
         return tuple(value for _, _, value in values[:listed])

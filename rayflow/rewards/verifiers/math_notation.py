@@ -7,6 +7,7 @@ import unicodedata
 from fractions import Fraction
 from typing import NamedTuple
 
+from rayflow.core.text import ATTACHED, with_spaces
 from rayflow.rewards.verifiers.markers import closing_brace
 
 
@@ -43,8 +44,26 @@ UNITS = {
     **_units("money", {"cent": "0.01", "dollar usd": "1"}),
     **_units("degrees", {"deg degree": "1"}),
     **_units("radians", {"rad radian": "1"}),
+    **_units("length", {"毫米": "0.001", "厘米": "0.01", "分米": "0.1", "米": "1", "千米 公里": "1000"}),
+    **_units("mass", {"克": "1", "千克 公斤": "1000", "吨": "1000000"}),
+    **_units("time", {"秒": "1", "分钟": "60", "小时 時間": "3600", "天": "86400"}),
+    **_units("volume", {"毫升": "0.001", "升": "1"}),
+    **_units("yuan", {"角": "0.1", "元": "1"}),
 }
-SCALES = {"hundred": 10**2, "thousand": 10**3, "million": 10**6, "billion": 10**9, "trillion": 10**12}
+SCALES = {"hundred": 10**2, "thousand": 10**3, "million": 10**6, "billion": 10**9, "trillion": 10**12} | {
+    name: 10**power
+    for power, names in {
+        2: "百 백",
+        3: "千 천",
+        4: "万 萬 만",
+        5: "十万",
+        6: "百万 백만",
+        7: "千万",
+        8: "亿 億 억",
+        12: "万亿",
+    }.items()
+    for name in names.split()
+}
 MIN_SIGNIFICANT_DIGITS = 6
 """A decimal with fewer digits is no approximation of anything."""
 
@@ -53,7 +72,8 @@ _CHARACTERS = str.maketrans(
         **dict.fromkeys("−–‐‑﹣－", "-"),
         **dict.fromkeys("\u00a0\u2002\u2003", " "),
         **dict.fromkeys("\u2009\u202f", r"\,"),
-        **{chr(0xFF10 + digit): str(digit) for digit in range(10)},
+        # Full-width, Arabic, Persian, Devanagari, Bengali and Thai digits.
+        **{chr(zero + digit): str(digit) for zero in map(ord, "０٠۰०০๐") for digit in range(10)},
         **{"×": r"\times ", "·": r"\cdot ", "÷": r"\div ", "±": r"\pm ", "π": r"\pi ", "∞": r"\infty "},
         **{"≤": r"\le ", "≥": r"\ge ", "≠": r"\ne ", "≈": r"\approx ", "∪": r"\cup ", "°": r"^\circ"},
         **{"％": "%", "⁄": "/"},
@@ -76,6 +96,11 @@ _DIGIT_GROUPING = re.compile(r"(?<=\d)(?:,\\! ?|\{,\}|\\[,; ] ?|~)(?=\d{3}(?!\d)
 _SPACING = re.compile(r"(?<!\\)\\[,;:! ]|\\q?quad|~")
 _TEXT_SUFFIX = re.compile(rf"(?:{_TEXT_COMMAND}\{{[^{{}}]*\}}(?:\^\{{?\d\}}?)?[ /]?)+$")
 _WORD_SUFFIX = re.compile(r"(?<=[\d}) ])(?<!\\)[a-zA-Z][a-zA-Z/. ]*(?:\^\{?\d\}?)?$")
+_ATTACHED_SUFFIX = re.compile(
+    rf"(?<=[\d}})]) ?(?:{_TEXT_COMMAND})?[{{(]? ?([{ATTACHED}][{ATTACHED} /]*)[}})]?$"
+)
+_ATTACHED_SCALE = re.compile("|".join(sorted(SCALES, key=len, reverse=True)))
+_ATTACHED_NO_UNIT = re.compile("以上|以下|以内|未満|[或不多半几]|的.{1,2}方|分之|이상|이하")
 _PERCENT_SUFFIX = re.compile(rf" ?(?:\\?%|percent|{_TEXT_COMMAND}\{{ ?(?:\\?%|percent) ?\}})$")
 _DEGREE_SUFFIX = re.compile(r" ?(?:\^ ?\{? ?\\circ ?\}?|\\degree) ?(?:[CF]|\\\w+\{ ?[CF]\})?$")
 _ORDINAL = re.compile(r"(?<=\d)(?:st|nd|rd|th|\^\{?\\\w+\{(?:st|nd|rd|th)\}\}?)(?![a-z])")
@@ -129,7 +154,7 @@ def plain_characters(text: str) -> str:
         return text
     text = re.sub("[⁰¹²³⁴⁵⁶⁷⁸⁹⁻]+", lambda match: f"^{{{match.group().translate(_SUPERSCRIPTS)}}}", text)
     text = re.sub(r"√(?:\(([^()]{1,80})\)|(\d+|[a-z]))", r"\\sqrt{\1\2}", text)
-    return text.replace("√", r"\sqrt").translate(_CHARACTERS)
+    return with_spaces(text.replace("√", r"\sqrt").translate(_CHARACTERS))
 
 
 def has_prose(text: str) -> bool:
@@ -140,7 +165,8 @@ def has_prose(text: str) -> bool:
 def read_quantity(answer: str) -> Quantity:
     """Separate an answer's value from its delimiters, spacing and unit."""
     is_money = answer.lstrip("$ ").startswith(r"\$") or (answer.startswith("$") and answer.count("$") == 1)
-    text = _DIGIT_GROUPING.sub("", _DELIMITERS.sub("", answer))
+    text = _DIGIT_GROUPING.sub("", _DELIMITERS.sub("", re.sub(r"\b0\{,\}", "0.", answer)))
+    text = re.sub(r"(?<=\d)\{,\}(?=\d)", ".", text)  # LaTeX's decimal comma
     text = " ".join(_SPACING.sub(" ", text).split()).strip("* ").rstrip(".。, ")
     is_text = False
     while (wrapper := _WRAPPER.match(text)) and closing_brace(text, wrapper.end()) == len(text) - 1:
@@ -165,6 +191,13 @@ def read_quantity(answer: str) -> Quantity:
 
 def _split_unit(text: str) -> tuple[str, list[str]]:
     """A formula, and the words that follow it. A single letter is a variable unless it is set apart."""
+    if not text.isascii() and (attached := _ATTACHED_SUFFIX.search(text)):
+        formula, name = text[: attached.start()], attached[1].replace(" ", "")
+        if has_prose(formula) or _ATTACHED_NO_UNIT.search(name):
+            return text, []
+        scale = [found.group()] if name not in UNITS and (found := _ATTACHED_SCALE.match(name)) else []
+        name = name.removeprefix("".join(scale)).replace("平方", "square ").replace("立方", "cubic ")
+        return formula, [*scale, *name.split()]
     suffix = _TEXT_SUFFIX.search(text) or _WORD_SUFFIX.search(text)
     formula = text[: suffix.start()].strip() if suffix else ""
     if not suffix or not re.search(r"(?:[\d})]|\\pi)$", formula) or has_prose(formula):
@@ -180,6 +213,8 @@ def _split_unit(text: str) -> tuple[str, list[str]]:
     ):
         return text, []
     is_apart = text[suffix.start() - 1] == " "
+    if suffix.re is _WORD_SUFFIX and re.fullmatch("[GHMS]", suffix.group()):  # M is a mass, not a metre
+        return text, []
     is_unit = (
         suffix.re is _TEXT_SUFFIX
         or (words[0] in UNITS and (len(words[0]) > 1 or (is_apart and read_number(formula) is not None)))
@@ -199,20 +234,24 @@ def _unit(words: list[str]) -> Unit | None:
 
 def split_tuple(formula: str) -> tuple[str, list[str]] | None:
     """The two brackets and the elements of a tuple or an interval; None for anything else."""
-    if not re.fullmatch(r"[(\[].*,.*[)\]]", formula) or re.search(r"\\(?:pm|mp|begin)|\d,\d{3}", formula):
+    if not re.fullmatch(r"[(\[].*[,;].*[)\]]", formula) or re.search(r"\\(?:pm|mp|begin)|\d,\d{3}", formula):
         return None
-    elements, start, depth = [], 1, 0
-    for index, character in enumerate(formula[1:-1], 1):
+    elements = split_parts(formula[1:-1], ";" if ";" in formula else ",")
+    return (formula[0] + formula[-1], elements) if len(elements) > 1 else None
+
+
+def split_parts(formula: str, separator: str) -> list[str]:
+    """The parts between the separators outside all brackets; the formula alone if its brackets do not match."""
+    parts, start, depth = [], 0, 0
+    for index, character in enumerate(formula):
         depth += (character in "([{") - (character in ")]}")
-        if depth < 0:  # the first bracket closes early, as in a union
-            return None
-        if character == "," and depth == 0:
-            elements.append(formula[start:index].strip())
+        if depth < 0:  # a bracket closes early, as inside a union of intervals
+            return [formula]
+        if character == separator and depth == 0:
+            parts.append(formula[start:index].strip())
             start = index + 1
-    elements.append(formula[start:-1].strip())
-    return (
-        (formula[0] + formula[-1], elements) if depth == 0 and len(elements) > 1 and all(elements) else None
-    )
+    parts.append(formula[start:].strip())
+    return parts if depth == 0 and all(parts) else [formula]
 
 
 def read_number(formula: str) -> Number | None:

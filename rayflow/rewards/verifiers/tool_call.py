@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+import re
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -20,7 +22,7 @@ from rayflow.models.chat.tool_calls import (
 )
 from rayflow.models.chat.tool_use import TOOL_USE_COLUMN, tool_use_of
 from rayflow.rewards.verifiers.base import EMPTY, RIGHT, Verdict, Verifier
-from rayflow.rewards.verifiers.gold import TARGET, GoldOptions, declared_columns, gold_values
+from rayflow.rewards.verifiers.gold import TARGET, GoldOptions, column_name, declared_columns, gold_values
 from rayflow.rewards.verifiers.markers import without_reasoning
 
 MALFORMED = Verdict(0.0, "malformed call")
@@ -30,6 +32,11 @@ UNKNOWN_TOOL = Verdict(0.0, "unknown tool")
 WRONG_TOOL = Verdict(0.0, "wrong tool")
 WRONG_NUMBER = Verdict(0.0, "wrong number of calls")
 WRONG_ARGUMENTS = Verdict(0.0, "wrong arguments")
+_CALL_MARKS = re.compile(
+    r"<\|?(?:function_?calls?|tool_?calls|tool_call_start|python_tag|invoke)\b|<function=|\[TOOL_CALLS\]|tool▁call"
+    r"|\A\s*\[[\w. ]+\(.*\)\]\s*\Z",
+    re.I | re.S,
+)
 
 
 @dataclass(frozen=True)
@@ -80,9 +87,18 @@ class ToolCallVerifier(Verifier[RecordedTurn]):
             calls = parse_turn(value, "hermes").calls if name == TARGET else _calls_in_column(value)
         except ValueError as error:
             raise RewardError(f"the calls in '{name}' cannot be read: {error}") from None
+        if not calls and isinstance(value, str) and _looks_like_a_call(without_reasoning(value), use.names):
+            raise RewardError(
+                f"the recorded turn in '{name}' looks like a call in another notation: {value.strip()[:80]!r}. Convert "
+                "it to the assistant's 'tool_calls', or to JSON between <tool_call> tags"
+            )
         if unknown := next((call.name for call in calls if use.tools and call.name not in use.names), None):
             raise RewardError(f"the recorded turn calls '{unknown}', which is not among the row's tools")
         return RecordedTurn(calls, use.tools, prompt.target if name == TARGET else None)
+
+    def gold_column(self, prompt: Prompt) -> str:
+        """See `RewardNeeds`."""
+        return self.options.column or column_name(prompt, TARGET)
 
     def verify(self, gold: RecordedTurn, responses: Sequence[str]) -> list[Verdict]:
         """One verdict for each response."""
@@ -113,7 +129,8 @@ class ToolCallVerifier(Verifier[RecordedTurn]):
             )
         except RecursionError:
             return MALFORMED
-        return RIGHT if made == recorded else WRONG_ARGUMENTS
+        lacks_required = _required_given(gold.calls, gold.tools) - _required_given(turn.calls, gold.tools)
+        return RIGHT if made == recorded and not lacks_required else WRONG_ARGUMENTS
 
     def _key(self, call: ToolCall, tools: Tools) -> str:
         """A text that is equal for equal calls. A null, and a parameter's default, count as left out."""
@@ -139,6 +156,31 @@ class ToolCallVerifier(Verifier[RecordedTurn]):
         if isinstance(value, float) and value.is_integer():
             return int(value)
         return value.casefold() if isinstance(value, str) and self.options.ignore_case else value
+
+
+def _looks_like_a_call(text: str, names: Collection[str]) -> bool:
+    """Whether a text has the marks of a call in any notation. A mention of a tool in a sentence is none."""
+    name = f"(?:{'|'.join(map(re.escape, names)) or '(?!)'})"
+    return bool(
+        _CALL_MARKS.search(text)
+        or re.search(
+            rf"(?<![\w-]){name}(?:\((?!s\))|\s*\{{\s*[\"']|[\"']\s*:\s*[{{\[])"
+            rf"|(?i:name|function|tool|action|call|to)[\"']?\s*[:=>]\s*[\"']?(?:functions\.)?{name}(?![\w-]| \w)",
+            text,
+        )
+    )
+
+
+def _required_given(calls: Sequence[ToolCall], tools: Tools) -> Counter[tuple[str, str]]:
+    """How often each required argument is given. A server needs it even if its value is ignored or is the default."""
+    functions = (tool["function"] for tool in tools or ())
+    required = {each["name"]: (each.get("parameters") or {}).get("required") for each in functions}
+    return Counter(
+        (call.name, name)
+        for call in calls
+        for name, value in call.arguments.items()
+        if value is not None and isinstance(names := required.get(call.name), list) and name in names
+    )
 
 
 def _calls_in_column(value: Any) -> tuple[ToolCall, ...]:

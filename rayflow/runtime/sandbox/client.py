@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from rayflow.errors import MissingPackageError, StageError
-from rayflow.runtime.sandbox.confinement import seccomp_filters
+from rayflow.runtime.sandbox.confinement import memfd_create, seccomp_filters
 from rayflow.runtime.sandbox.fork_server import MAX_PROGRAMS
 from rayflow.runtime.worker_process import WorkerCallError, WorkerProcess, WorkerStartError
 
@@ -217,7 +217,7 @@ def _outcome(paths: dict[str, str] | None, result: tuple[int, bool], limits: Lim
 
 def _memory_file(stack: ExitStack, content: bytes) -> str:
     """The path of a new in-memory file, which lasts as long as `stack`."""
-    descriptor = os.memfd_create("rayflow-sandbox")
+    descriptor = memfd_create("rayflow-sandbox")
     stack.callback(os.close, descriptor)
     remaining = memoryview(content)
     while remaining:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 PR_SET_DUMPABLE, PR_SET_SECCOMP, PR_SET_NO_NEW_PRIVS, SECCOMP_MODE_FILTER = 4, 22, 38, 2
 BPF_INSTRUCTION_BYTES = 8
+MFD_CLOEXEC = 1
 UNKNOWN_CALL = -1
 MAX_OPEN_FILES = 128
 STACK_BYTES = 2**27
@@ -22,8 +23,9 @@ ALLOWED_CALLS = (
     *("clock_gettime", "clock_getres", "gettimeofday", "time", "times", "getrusage"),
     *("nanosleep", "clock_nanosleep", "select", "pselect6", "restart_syscall"),
     *("getpid", "gettid", "getuid", "geteuid", "getgid", "getegid", "getrlimit", "exit", "exit_group"),
+    "uname",  # `uuid` and `numpy.testing` call it on import
 )
-"""Each of these acts on the process itself or on descriptors that it holds, or reads a file's metadata."""
+"""Each of these acts on the process itself or on descriptors that it holds, or reads file or host metadata."""
 
 
 class _Filter(ctypes.Structure):
@@ -102,6 +104,16 @@ def _landlock_rules(readable: Iterable[str]) -> Callable[[], None] | None:
     return rules.apply
 
 
+def memfd_create(name: str) -> int:
+    """`os.memfd_create`, which a Python that was built against an old C library lacks, such as conda's."""
+    create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None)
+    if create is None:
+        raise OSError(errno.ENOSYS, "the C library has no memfd_create, which needs glibc 2.27")
+    if (descriptor := create(name.encode(), MFD_CLOEXEC)) < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
+
+
 def seccomp_filters() -> dict[str, str]:
     """The two filters in hexadecimal: "read" lets files be opened for reading, and "closed" does not.
 
@@ -132,7 +144,7 @@ def _seccomp_program(may_open: bool) -> bytes:
         # Landlock does not see O_PATH, nor O_TRUNC before its third version.
         flags = os.O_ACCMODE | os.O_CREAT | os.O_TRUNC | os.O_PATH
         rules.add_rule(seccomp.ALLOW, "openat", seccomp.Arg(2, seccomp.MASKED_EQ, flags, os.O_RDONLY))
-    with open(os.memfd_create("filter"), "w+b", buffering=0) as file:
+    with open(memfd_create("filter"), "w+b", buffering=0) as file:
         rules.export_bpf(file)
         file.seek(0)
         return file.read()

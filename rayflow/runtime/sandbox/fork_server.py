@@ -76,6 +76,9 @@ class _Server:
         sys.dont_write_bytecode = True
         sys.set_int_max_str_digits(0)
         os.environ.clear()
+        os.putenv(
+            "OPENBLAS_NUM_THREADS", "1"
+        )  # SciPy loads its own copy late, and exits if it gets no threads
         os.chdir("/")
         signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
@@ -197,7 +200,8 @@ def _import_packages(packages: Sequence[str]) -> list[str]:
         sys.modules["numpy.random"].seed(0)
     added = {name for name in sys.modules.keys() - before if "." not in name} | set(packages)
     specs = (vars(sys.modules[name]).get("__spec__") for name in added)
-    return [path for spec in specs if spec for path in spec.submodule_search_locations or ()]
+    directories = [path for spec in specs if spec for path in spec.submodule_search_locations or ()]
+    return [*directories, *(f"{path}.libs" for path in directories)]  # a wheel's bundled shared libraries
 
 
 def _pipe(flags: int = 0) -> tuple[IO[bytes], IO[bytes]]:

@@ -6,6 +6,7 @@ lists and not empty is named to whoever starts the run. To read another name, wr
 
 from __future__ import annotations
 
+import copy
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -322,6 +323,12 @@ class Columns:
         self.values = dict(row)
         self.read: dict[str, str] = {}
         self._roles = by_role(tuple(self.given))
+
+    def with_roles(self, roles: Mapping[str, str]) -> Columns:
+        """A copy in which the columns without a role have these."""
+        other = copy.copy(self)
+        other.read = {**roles, **self.read}
+        return other
 
     def name_of(self, role: str, fits: Callable[[Any], Any] = lambda value: True) -> str | None:
         """The first column that may have this role, has no other yet, and whose value fits."""

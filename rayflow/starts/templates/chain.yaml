@@ -3,7 +3,7 @@
 reward:
   kind: chain
   members:
-    - reward: {kind: math, guards: {min_words: null, min_topic_words: null}}    # compares with the row's `answer`
+    - reward: {kind: math}    # compares with the row's `answer`
     - reward:
         kind: judge
         # This judge needs about 8 GB of memory and is a weak grader: use a larger model for real work.

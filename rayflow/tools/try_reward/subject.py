@@ -23,6 +23,7 @@ class Subject:
     reward: KindOptions
     source: PromptSource
     num_candidates: int = 64
+    model: str | None = None
 
 
 class _FileSettings(Options):
@@ -51,7 +52,7 @@ def load_subject(path: str, reward: str | None, overrides: Sequence[str]) -> Sub
         raise ConfigError(
             f"{path} names no reward to try. Give a run's configuration, or a data file and --reward."
         )
-    return Subject(config.reward, config.prompts.train, config.sample.num_candidates)
+    return Subject(config.reward, config.prompts.train, config.sample.num_candidates, config.model)
 
 
 def reward_block(reward: str) -> str:

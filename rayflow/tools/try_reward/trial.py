@@ -26,7 +26,7 @@ from rayflow.pipeline.score_row import checked_scoring
 from rayflow.pipeline.stages.prompts import no_prompts
 from rayflow.rewards.base import close_reward, reward_needs
 from rayflow.rewards.functions.process import FunctionTimeoutError
-from rayflow.rewards.rule import position_warnings
+from rayflow.rewards.rule import position_warnings, tokenize_with
 from rayflow.sources.read import DROPPED, read
 from rayflow.tools.try_reward import probes
 from rayflow.tools.try_reward.probes import GOLD, TRUNCATED
@@ -154,6 +154,7 @@ def _run_trial(subject: Subject, limit: int, num_candidates: int, progress: Cons
     trial = Trial(subject.reward.kind, subject.source.name, len(prompts), num_candidates, unreadable)
     start = time.monotonic()
     reward.setup()
+    tokenize_with(reward, subject.model)
     trial.setup_seconds = time.monotonic() - start
     try:
         rows = _scorable(reward, prompts, trial, progress)

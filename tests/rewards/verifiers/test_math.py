@@ -278,7 +278,7 @@ def test_extraction(extraction, rewards):
         row(r"We get $\boxed{1800}$ or $\boxed{1.8 \cdot 10^3}$."),
         row("A long solution with 2 steps and no marker.", answer=1800),
         row(r"A step gives $\boxed{2}$.", answer="1800"),
-        row("1800", answer="7"),
+        row("7", answer="1800"),
         row(answer=1800.0),
         row(answer=["1800"]),
         row(solution=r"\boxed{1800}"),

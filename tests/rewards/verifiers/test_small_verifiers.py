@@ -59,7 +59,7 @@ def test_exact(settings, prompt, right, wrong):
     )
 
 
-@pytest.mark.parametrize("prompt", [row(), row(answer={"text": "a"}), row("..."), row(answer=[None])])
+@pytest.mark.parametrize("prompt", [row(), row(answer={"name": "a"}), row("..."), row(answer=[None])])
 def test_exact_refuses_a_row_without_a_text(prompt):
     with pytest.raises(RewardError, match="'target'|'answer'"):
         made("exact", ignore_punctuation=True).check_row(prompt)
@@ -122,7 +122,7 @@ def test_choice_never_guesses_where_numbers_start():
         made("choice").check_row(row(answer=1))
     assert made("choice", first_index=0).score(row(answer=1), ["A", "B"]).tolist() == [0, 1]
     assert made("choice", first_index=1).score(row(answerKey="1"), ["A", "B"]).tolist() == [1, 0]
-    for prompt in (row(answer=0), row("Paris"), row("A or B"), row(answer=["A"])):
+    for prompt in (row(answer=0), row("Paris"), row("A or B"), row(answer=["A", "B"])):
         with pytest.raises(RewardError, match="not one of the letters"):
             made("choice", first_index=1).check_row(prompt)
 
