@@ -143,7 +143,7 @@ def score_row(
 def _rewards(reward: Any, prompt: Prompt, texts: list[str]) -> tuple[np.ndarray, list[RewardError]]:
     """A failure costs only its own response, unless the rewards of a group depend on each other."""
     try:
-        answers = [answer_in(text, KNOWN, prompt.prompt or "") for text in texts]
+        answers = [answer_in(text, KNOWN, prompt.prompt or _opening_of(text)) for text in texts]
         thoughts = [text[: len(text) - len(answer)] for text, answer in zip(texts, answers, strict=True)]
         unfinished = np.array(
             [bool(trace) and not answer for trace, answer in zip(thoughts, answers, strict=True)]
@@ -158,6 +158,13 @@ def _rewards(reward: Any, prompt: Prompt, texts: list[str]) -> tuple[np.ndarray,
         singly = [_rewards(reward, prompt, [text]) for text in texts]
         rewards = np.concatenate([values for values, _ in singly])
         return rewards, [error] if np.isnan(rewards).any() else []
+
+
+def _opening_of(response: str) -> str:
+    """The marker that a chat template must have written, for a response that closes a trace and opens none."""
+    return next(
+        (each.opened for each in KNOWN if each.closed in response and each.opened not in response), ""
+    )
 
 
 def _set_up(block: Mapping[str, Any] | str) -> Any:

@@ -87,3 +87,8 @@ def test_none_for_another_tasks_row_is_skipped_in_the_sum():
     assert [rayflow.score(reward, ROW | {"task": task}, ["a"])[0] for task in ("sums", "poems")] == [1, 1.5]
     with pytest.warns(UserWarning, match="every member returned None"):
         assert np.isnan(rayflow.score(reward, ROW | {"task": "maps"}, ["a"])).all()
+
+
+def test_a_function_is_named_in_trl_itself():
+    reward = {"kind": "function", "function": "trl.rewards:think_format_reward"}
+    assert rayflow.score(reward, ROW, TEXTS).tolist() == [1, 0, 1, 0]

@@ -23,7 +23,6 @@ from rayflow.core.rows import (
     Lengths,
     Prompt,
     Reasons,
-    Responses,
     Row,
     Scores,
     Task,
@@ -146,7 +145,7 @@ class RescoreStage(ScoreStage):
     def reads(self) -> type[Row]:  # type: ignore[override]
         """A grown group with the rewards of its first candidates, and their parts where the reward has parts."""
         return view(
-            Responses,
+            super().reads,
             ComponentScores if issubclass(self.writes, ComponentScores) else Scores,
             Reasons,
             Criteria,
@@ -167,7 +166,8 @@ class RescoreStage(ScoreStage):
         if self._needs.relative:
             return super()._one(row)
         scored = len(row.rewards)
-        new = replace(row, responses=row.responses[scored:], finish_reasons=row.finish_reasons[scored:])
+        names = vars(row).keys() & {"responses", "finish_reasons", "thoughts", "token_ids"}
+        new = replace(row, **{name: vars(row)[name][scored:] for name in names})
         found = super()._one(new)
         if isinstance(found, Failure):
             return found

@@ -26,7 +26,9 @@ def sampled_texts(
     for text, trace in zip(texts, thoughts, strict=False):
         text.thoughts = trace
     for text, ids in zip(texts, token_ids, strict=False):
-        text.token_ids = ids
+        text.token_ids = (
+            None if len(ids) and ids[0] < 0 else ids
+        )  # a refresh's stored responses have placeholders
     return [*texts]
 
 

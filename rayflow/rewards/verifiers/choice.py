@@ -164,6 +164,11 @@ def _check_options(prompt: Prompt) -> None:
     shown = columns.get(ASKED_COLUMN) or prompt.text
     if re.search(r"(?<!\w)(?:B[.):]|\(b\)|b\))|^B ", with_spaces(shown), re.M):
         return
+    if {"A", "B"} <= columns.keys() and not all(str(columns[name]) in shown for name in "AB"):
+        raise RewardError(
+            "the prompt does not list the options of the columns 'A', 'B' and so on. Next to path, set "
+            'prompt_template: "{question}\\nA. {A}\\nB. {B}", with all options'
+        )
     for name, options in columns.items():
         is_listed = isinstance(options, list) and all(str(each) in shown for each in options)
         if name.lower() in OPTION_COLUMNS and options and not is_listed:

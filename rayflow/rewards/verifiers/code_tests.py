@@ -151,7 +151,7 @@ def harness_imports(tests: FunctionTests, code: str) -> str:
 @cache
 def _harness_names() -> dict[str, str]:
     """An import statement by name."""
-    found = {}
+    found: dict[str, str] = {}
     for module in map(importlib.import_module, HARNESS_MODULES):
         public = getattr(module, "__all__", None) or [
             name for name in vars(module) if not name.startswith("_")

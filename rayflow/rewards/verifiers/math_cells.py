@@ -16,7 +16,7 @@ _COMMA_GOLD = re.compile(
     r"[-+]?(?:[1-9]\d{0,2}(?:[. ']\d{3})+|\d+),\d+(?:[eE][-+]?\d+)?|[-+]?\d{1,3}(?:\.\d{3}){2,}"
 )
 _THREE_DIGITS = re.compile(r"[-+]?[1-9]\d{0,2}[.,]\d{3}")
-_ASKS_FOR_LIST = re.compile(r"\bcommas?\b", re.I)
+_ASKS_FOR_LIST = re.compile(r"(?<!decimal )\bcommas?\b", re.I)
 _ACCOUNTING = re.compile(r"[$€£]? ?\([$€£]? ?(?:\d+|\d{1,3}(?:,\d{3})+(?=\.))(?:\.\d+)?\)")
 _PLACEHOLDER = re.compile(r"n/a|n\.a\.?|na|nan|null|tbd|todo|[-?#]+", re.I)
 _MONTH = "jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec"

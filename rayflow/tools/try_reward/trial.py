@@ -165,6 +165,8 @@ def _run_trial(subject: Subject, limit: int, num_candidates: int, progress: Cons
         trial.seconds_per_prompt = _seconds_per_prompt(reward, rows, num_candidates)
         if rows:
             trial.notes += position_warnings(reward, rows[0].prompt)
+            if gold_warnings := reward_needs(reward).gold_warnings:
+                trial.notes += gold_warnings([row.prompt for row in rows])
     finally:
         close_reward(reward)
     if rows and not trial.outcomes[GOLD].num_tried:

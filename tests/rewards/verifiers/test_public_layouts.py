@@ -209,6 +209,9 @@ def test_no_single_chosen_letter(response):
 def test_a_question_without_its_options_fails():
     row = {"question": "Which is prime?", "choices": ["4", "7"], "answer": "B"}
     assert_fails("choice", row, "B", "prompt_template")
+    assert_fails(
+        "choice", {"question": "Which is prime?", "A": "4", "B": "7", "answer": "B"}, "B", "prompt_template"
+    )
     assert rewards("choice", row | {"question": "Which is prime?\nA. 4\nB. 7"}, "B") == [1]
 
 
@@ -389,3 +392,15 @@ def test_a_reasoning_trace_is_no_part_of_the_answer():
     responses = ("<think>Well, so.</think>None here", "[THINK]a, b[/THINK] None here", "<think>Never ends")
     assert rewards("constraints", row, *responses) == [1, 1, 0]
     assert rewards("constraints", row, responses[2]) == [0]
+    assert rewards("constraints", row, "Well, the template opened it.</think>None here") == [1]
+
+
+def test_a_stored_run_keeps_the_thresholds_that_were_its_defaults():
+    from rayflow.core.compatibility import former_defaults
+    from rayflow.rewards.guards import Guards
+    from rayflow.rewards.verifiers.exact import ExactVerifier
+
+    config = ExactVerifier.Config.model_validate({"guards": {"max_copied": None}})
+    stored = config.model_dump(mode="json") | {"guards": Guards(max_copied=None).model_dump(mode="json")}
+    kept = {"guards.min_words": 10, "guards.max_repetition": 0.3, "guards.min_topic_words": 1}
+    assert former_defaults(config, stored) == kept
