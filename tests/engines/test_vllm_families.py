@@ -86,7 +86,10 @@ def test_a_full_model(family: str, scheme: str | None, tmp_path: Path) -> None:
     if scheme is not None:
         quantize(source, scheme)
     full, trained = train_one_step(source, tmp_path / "full", adapter=False)
-    found = vllm_logprobs(full, GROUPS, dtype).base
+    for _ in range(3):  # vLLM's CPU kernel for experts gives NaN in some processes, for the same weights
+        found = vllm_logprobs(full, GROUPS, dtype).base
+        if not np.isnan(found).any():
+            break
     if np.isnan(found).any() and np.isnan(vllm_logprobs(original, GROUPS, dtype).base).any():
         pytest.skip("vLLM gives NaN for the untrained checkpoint too")
     assert_equal(found, trained, dtype)

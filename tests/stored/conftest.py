@@ -25,7 +25,14 @@ from tests.stored.make import MADE_IN
 HERE = Path(__file__).parent
 VERSIONS = sorted(path.stem for path in HERE.glob("*.json"))
 """The released versions, by their commits."""
+NEWEST = "b232e47e"
 _TEXTS = {".json", ".jsonl", ".yaml", ".txt", ".log"}
+
+
+def since(*earlier: str) -> list[Any]:
+    """The versions but these, as parameters. The quick tests take the newest, and CI takes all."""
+    later = [each for each in VERSIONS if each not in earlier]
+    return [pytest.param(each, marks=() if each == NEWEST else pytest.mark.long) for each in later]
 
 
 class User:
@@ -71,7 +78,7 @@ def unpack(version: str, folder: Path) -> None:
             ledger.execute(f"UPDATE {table} SET {column} = replace({column}, ?, ?)", (made_in, here))
 
 
-@pytest.fixture(params=VERSIONS)
+@pytest.fixture(params=since())
 def user(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[User]:
     """Each version's user, in the folder."""
     unpack(request.param, tmp_path)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -18,8 +19,11 @@ def test_a_training_on_ray_that_was_killed_goes_on_from_its_checkpoint(
     monkeypatch.setenv("PYTHONPATH", f"{user.folder}:{Path(__file__).parents[2]}")
     (metrics,) = Path("runs/killed-on-ray").glob("[0-9][0-9]-train/metrics.jsonl")
     before = metrics.read_text().splitlines()
+    # The kill may come before Ray Train has registered the newest checkpoint.
+    registered = (metrics.parent / "checkpoints" / "checkpoint_manager_snapshot.json").read_text()
+    step = max(map(int, re.findall(r"step-(\d+)", registered)))
     user.calls("run", "ray.yaml")
-    assert metrics.read_text().splitlines()[:4] == before[:4]
+    assert step >= 2 and metrics.read_text().splitlines()[:step] == before[:step]
     for line, expected in zip(
         history(Path("runs/killed-on-ray")), history(Path("runs/finished")), strict=True
     ):

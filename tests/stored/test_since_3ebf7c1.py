@@ -13,10 +13,10 @@ from rayflow.storage.bucket import client as bucket_client
 from tests.buckets.conftest import no_credentials  # noqa: F401
 from tests.buckets.servers import s3_server
 from tests.stored import bucket
-from tests.stored.conftest import VERSIONS
+from tests.stored.conftest import since
 from tests.stored.test_folders import DATA, assert_all_stored, history, holds
 
-pytestmark = pytest.mark.parametrize("user", [v for v in VERSIONS if v != "008503d"], indirect=True)
+pytestmark = pytest.mark.parametrize("user", since("008503d"), indirect=True)
 
 
 @pytest.mark.parametrize("name", ["adapter", "reasoning", "mixture"])

@@ -12,13 +12,11 @@ import pytest
 import rayflow
 from tests.cluster.head import ray_head
 from tests.endpoints.stand_in import StandIn, input_of
-from tests.stored.conftest import VERSIONS
+from tests.stored.conftest import since
 from tests.stored.make import DAYS, TEACHER_PORT
 from tests.stored.test_folders import assert_all_stored, history, holds
 
-pytestmark = pytest.mark.parametrize(
-    "user", [each for each in VERSIONS if each not in ("008503d", "3ebf7c1")], indirect=True
-)
+pytestmark = pytest.mark.parametrize("user", since("008503d", "3ebf7c1"), indirect=True)
 
 
 def assert_same_rows(stored, new, stages):

@@ -351,7 +351,10 @@ def test_published_solutions_pass(verifier: CodeVerifier, name: str, too_slow: s
         prompt = read_row(published)
         solution = verifier.gold_response(prompt)
         head = published["prompt"] if name == "humaneval" else ""
-        rewards = verifier.score(prompt, [solution, f"Sure.\n```python\n{head}{solution}\n```", "x = 1"])
-        if rewards.tolist() != [1, 1, 0]:
-            failed.add(published["task_id"])
+        try:
+            rewards = verifier.score(prompt, [solution, f"Sure.\n```python\n{head}{solution}\n```", "x = 1"])
+        except RewardError as error:
+            assert published["task_id"] in too_slow and "raise cpu_seconds" in str(error)
+        else:
+            failed |= {published["task_id"]} if rewards.tolist() != [1, 1, 0] else set()
     assert failed <= too_slow
