@@ -8,6 +8,7 @@ import pytest
 import rayflow
 from rayflow.engines.base import Generation
 from rayflow.engines.fake import FakeEngine
+from rayflow.pipeline.score_row import close_rewards
 from tests.pipeline.helpers import run_data, tables, with_settings
 
 pytest.importorskip("trl")
@@ -20,6 +21,13 @@ TEXTS = (
     "<think>a a a a a a",
 )
 ROW = {"question": "What is 2 + 3?", "solution": "$5$"}
+
+
+@pytest.fixture(autouse=True, scope="module")
+def closed():
+    """`rayflow.score` keeps its rewards, and a forked function would hold the pipes of other tests' servers open."""
+    yield
+    close_rewards()
 
 
 class Scripted(FakeEngine):

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import rayflow
+from rayflow.pipeline.score_row import close_rewards
 from tests.cluster.head import ray_head
 from tests.endpoints.stand_in import StandIn, input_of
 from tests.stored.conftest import since
@@ -17,6 +18,13 @@ from tests.stored.make import DAYS, TEACHER_PORT
 from tests.stored.test_folders import assert_all_stored, history, holds
 
 pytestmark = pytest.mark.parametrize("user", since("008503d", "3ebf7c1"), indirect=True)
+
+
+@pytest.fixture(autouse=True, scope="module")
+def closed():
+    """`rayflow.score` keeps its rewards, and a forked function would hold the pipes of other tests' servers open."""
+    yield
+    close_rewards()
 
 
 def assert_same_rows(stored, new, stages):
@@ -32,7 +40,8 @@ def test_a_verifiers_run_is_whole_and_its_columns_give_the_same_rewards_again(us
     holds(before, user.json("runs/verified/summary.json"))
     user.calls("run", "verified.yaml", "--force-stage", "score", "--until", "select")
     assert_same_rows(stored, user.rows("runs/verified"), ("score", "select", "pair"))
-    assert rayflow.open("runs/verified").pairs()["chosen"].to_pylist() == [f"#### {i}" for i in range(1, 7)]
+    chosen = rayflow.open("runs/verified").pairs()["chosen"].to_pylist()
+    assert [turn["content"] for (turn,) in chosen] == [f"#### {i}" for i in range(1, 7)]
 
 
 def test_a_run_of_several_sources_keeps_its_ledger_and_pays_for_nothing_twice(user):

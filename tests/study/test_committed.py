@@ -91,9 +91,12 @@ def test_rows_of_about_the_same_gain_all_have_their_names_in_the_drawing():
         assert (row.title in drawn.caption) == is_far_below
 
 
-def test_page_and_tables_are_made_from_its_numbers(found, tmp_path):
-    write(found, tmp_path)
+def test_page_and_tables_are_made_from_its_numbers(found, tmp_path, monkeypatch):
     folder = FOLDER.with_name(found.config.name)
+    measured_with = json.loads((folder / "study.json").read_text())["rayflow_version"]
+    for module in ("study", "report"):
+        monkeypatch.setattr(f"rayflow.{module}.page.__version__", measured_with)
+    write(found, tmp_path)
     for name in ("tables.md", "study.html"):
         assert (tmp_path / name).read_text(encoding="utf-8") == (folder / name).read_text(encoding="utf-8"), (
             name

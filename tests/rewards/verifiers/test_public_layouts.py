@@ -7,8 +7,16 @@ import numpy as np
 import pytest
 
 import rayflow
+from rayflow.pipeline.score_row import close_rewards
 
 needs_sandbox = pytest.mark.skipif(sys.platform != "linux", reason="the sandbox needs Linux")
+
+
+@pytest.fixture(autouse=True, scope="module")
+def closed():
+    """`rayflow.score` keeps its rewards, and a forked function would hold the pipes of other tests' servers open."""
+    yield
+    close_rewards()
 
 
 def rewards(reward, row, *responses):
