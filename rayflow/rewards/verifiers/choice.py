@@ -138,7 +138,10 @@ class ChoiceVerifier(Verifier[str]):
             return first and first | (set(_OPTION_LINE.findall(text)) & set(self.options.letters))
         last = sentences(text[-MAX_ANSWER_CHARACTERS:])[-1]
         is_bare = not re.search(r"\w\w", re.sub(r"\b(?:or|and)\b", "", last))
-        is_choice = is_bare or _COMMITMENT.search(last)
+        # The last line of an echoed list of options is no choice.
+        labels = "".join(_OPTION_LINE.findall(text)[-2:])
+        ends_a_list = _OPTION_LINE.match(last) and len(labels) == 2 and labels in self.options.letters
+        is_choice = (is_bare and not ends_a_list) or _COMMITMENT.search(last)
         return self._letters(last) if is_choice and not last.endswith("?") else set()
 
     def _letters(self, phrase: str) -> set[str]:

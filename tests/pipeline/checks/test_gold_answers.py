@@ -76,3 +76,7 @@ def test_a_benchmark_asks_questions_with_one_stem_and_other_options(settings, tm
     assert [row.question for row in asked] == [f"Which is prime?\nA. {n}\nB. 7" for n in (4, 6)]
     assert "not read" not in uses
     assert ChoiceVerifier(ChoiceVerifier.Config()).score(original(asked[0]), ["A", "B"]).tolist() == [0, 1]
+
+
+def test_a_placeholder_among_exact_answers_gets_a_warning(run):
+    assert "n/a or NaN in 1 rows" in run("question;answer\nA?;n/a\nB?;Rome\n", "exact")
