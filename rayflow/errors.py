@@ -47,6 +47,10 @@ class EngineDeadError(StageError):
     """An engine's process died: the worker that held it must be replaced and its rows tried again."""
 
 
+class DivergedError(StageError):
+    """The loss or its gradient is not finite. Resuming would reach the same step again."""
+
+
 class BudgetError(StageError):
     """The job's budget for endpoints is used up. Running it again helps only with a higher budget."""
 

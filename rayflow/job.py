@@ -172,6 +172,7 @@ def _run_rounds(
     for each in rounds:
         rate = each["evaluation"]["win_rate"] if each["evaluation"] else None
         results = [] if rate is None else [f"win rate {rate:.1%}"]
+        results += [f"drift {each['drift']['kl']:.3f}"] if each.get("drift") else []
         benchmarks = (each.get("benchmarks") or {}).items()
         results += [f"{name} {result['policy']['accuracy']:.1%}" for name, result in benchmarks if result]
         lines.append(f"round {each['round']}: {', '.join(results) or 'not evaluated'}")

@@ -39,7 +39,7 @@ train:
   loss: {kind: cross_entropy}
   batch_size: 4
   num_epochs: 2
-  learning_rate: 1.0e-4
+  learning_rate: auto                       # tries a few rates, and keeps the best model within the limits
   checkpoint_every_steps: 0
 
 evaluate: {temperature: 0}    # greedy

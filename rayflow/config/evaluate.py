@@ -15,6 +15,7 @@ from rayflow.config.run import (
     PoolOptions,
     check_engine,
     check_engine_within,
+    check_reward_names,
     check_room,
 )
 from rayflow.core.options import EngineOptions, JudgeOptions, MemberOptions, Options
@@ -226,10 +227,7 @@ class EvaluateConfig(JobConfig):
     @field_validator("rewards")
     @classmethod
     def _names_are_plain(cls, rewards: dict[str, Any]) -> dict[str, Any]:
-        for name in rewards:
-            if not name.replace("-", "").replace("_", "").isalnum() or not name.isascii():
-                raise ValueError(f"'{name}' becomes a directory name: use letters, digits, - and _")
-        return rewards
+        return check_reward_names(rewards)
 
     @model_validator(mode="after")
     def _fits(self) -> EvaluateConfig:

@@ -113,7 +113,11 @@ class RewardConfig(JobConfig):
         if self.train.loss.kind != LOSSES[self.kind]:
             raise ValueError(f"a {self.kind} is trained with {LOSSES[self.kind]}: remove train.loss")
         if self.train.choose is not None:
-            raise ValueError("train.choose compares policies, not reward models: remove it")
+            raise ValueError(
+                "train.choose compares policies, not reward models: remove it, and give one learning_rate"
+            )
+        if self.train.stay_close:
+            raise ValueError("train.stay_close is for policies: remove it")
         if self.train.adapter is not None:
             raise ValueError("train.adapter is for policies: a reward model is fully fine-tuned. Remove it")
         return self

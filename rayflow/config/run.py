@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Any, Literal
 
 from pydantic import (
+    AfterValidator,
     BeforeValidator,
     Field,
     SerializerFunctionWrapHandler,
@@ -25,6 +26,7 @@ from rayflow.core.options import (
     EngineOptions,
     InvalidChoiceError,
     KindOptions,
+    MemberOptions,
     Options,
     PairingOptions,
     RewardOptions,
@@ -50,7 +52,8 @@ class PromptOptions(Options):
 
     Attributes:
         train: the training prompts.
-        validation: held-out prompts on which `train.choose` selects the checkpoint.
+        validation: held-out prompts on which `train.choose` selects the model. If unset, a search sets a fifth of the
+            training prompts aside, 256 at most.
         evaluation: held-out prompts for the final comparison. If unset, no win rate is measured.
         train_range: use only the usable training prompts from the first index up to, but not including, the second,
             such as [1000, 2000]. None uses all. `rounds.prompts_per_round` sets it for each round.
@@ -93,6 +96,29 @@ class ReferenceOptions(Options):
     batch_tokens: int = Field(default=4096, gt=0)
 
 
+class DriftOptions(Options):
+    """How much the model has changed on ordinary prompts, which have nothing to do with the task.
+
+    Attributes:
+        prompts: custom ordinary prompts. If unset, 16 bundled ones, as plain text for a model without a chat template.
+            With `train.stay_close`, half of the custom prompts are trained on and the other half is measured.
+        model: the model from which drift is measured. If unset, the run's `model`, also in later rounds and refreshes.
+        max_tokens: the limit of each response; at most half of the engine's `max_model_len` is used.
+    """
+
+    prompts: PromptSource | None = None
+    model: str | None = None
+    max_tokens: int = Field(default=64, gt=0)
+
+
+def check_reward_names(rewards: dict[str, Any]) -> dict[str, Any]:
+    """Refuse a name that cannot be part of a stage's."""
+    for name in rewards:
+        if not name.replace("-", "").replace("_", "").isalnum() or not name.isascii():
+            raise ValueError(f"'{name}' becomes a directory name: use letters, digits, - and _")
+    return rewards
+
+
 class EvaluationOptions(Options):
     """The comparison of the trained policy with a baseline, on held-out prompts and benchmarks.
 
@@ -106,11 +132,14 @@ class EvaluationOptions(Options):
         num_resamples: the number of bootstrap resamples.
         benchmarks: benchmarks that are measured before and after training, such as [ifeval, gsm8k].
         engine: the local engine of both models. If unset, `sample.engine`, or vLLM if that is an endpoint.
+        rewards: second opinions by name: rewards that never select responses or train. The first one decides whether
+            the model is better, and which model `train.choose` keeps.
+        drift: the change on ordinary prompts. null skips it.
     """
 
     # What a model holds is in the fingerprint of the stage that samples from it, not where it lies.
-    # So is its engine. Benchmarks have stages of their own.
-    HARDWARE = frozenset({"baseline_model", "benchmarks", "engine"})
+    # So is its engine. Benchmarks, second opinions and drift have stages of their own.
+    HARDWARE = frozenset({"baseline_model", "benchmarks", "engine", "rewards", "drift"})
 
     baseline: Literal["sft", "target"] = "sft"
     baseline_model: str | None = None
@@ -120,12 +149,22 @@ class EvaluationOptions(Options):
     num_resamples: int = Field(default=10_000, gt=0)
     benchmarks: Benchmarks = ()
     engine: Annotated[EngineOptions | None, Earlier(absent=None)] = None
+    rewards: Annotated[
+        dict[str, MemberOptions], Field(max_length=8), AfterValidator(check_reward_names), Earlier(absent={})
+    ] = {}
+    drift: Annotated[DriftOptions | None, Earlier(absent=None)] = DriftOptions()
 
-    def sampling(self, sample: SampleOptions) -> SamplingOptions:
-        """How both policies answer the held-out prompts."""
+    def against(self, baseline_model: str, first_model: str) -> EvaluationOptions:
+        """For a later round or refresh: drift stays relative to the first model, so that it cannot add up unseen."""
+        drift = self.drift and self.drift.model_copy(update={"model": self.drift.model or first_model})
+        return self.model_copy(update={"baseline_model": baseline_model, "drift": drift})
+
+    def sampling(self, sample: SampleOptions, num_samples: int | None = None) -> SamplingOptions:
+        """How both policies answer the held-out prompts; the validation prompts have their own `num_samples`."""
+        num_samples = num_samples or self.num_samples
         if self.temperature is None:
-            return sample.drawing(self.num_samples)
-        drawn = sample.drawing(self.num_samples if self.temperature else 1)
+            return sample.drawing(num_samples)
+        drawn = sample.drawing(num_samples if self.temperature else 1)
         return drawn.model_copy(update={"temperature": self.temperature})
 
 
@@ -247,7 +286,7 @@ class ComputeOptions(Options):
         stall_minutes: on Ray, a stage without progress for this long fails, and can be resumed. Tokens, rows, training
             steps and checkpoint I/O count as progress. Set it above a model's load time. 0 disables the timeout.
         resident_workers: keep Ray, engines, rewards and trainers running between steps and rounds, and load new weights
-            into them. Their CPUs and GPUs then stay reserved for the whole run. "auto": if `rounds.num` is above 1,
+            into them. Their CPUs and GPUs then stay reserved for the whole run. "auto": in rounds, in a search,
             or if the run samples with vLLM and trains on this machine's CPUs, with memory to spare.
     """
 
@@ -419,7 +458,8 @@ class RunConfig(JobConfig):
             )
         if self.reward is None and (self.prompts.evaluation or self.train.choose):
             raise ValueError(
-                "reward is required to evaluate; add one, or remove prompts.evaluation and train.choose"
+                "reward is required to evaluate; add one, or remove prompts.evaluation and train.choose, and give "
+                "train.learning_rate one number"
             )
         if self.reference.source == "sampler":
             self._check_sampler_is_reference()
@@ -429,11 +469,32 @@ class RunConfig(JobConfig):
             )
         self._check_engines()
         check_engine_within("reward", self.reward, "compute.score", self.compute.score)
+        for name, reward in self.evaluate.rewards.items():
+            check_engine_within(f"evaluate.rewards.{name}", reward, "compute.score", self.compute.score)
         self._check_starts_as_reference()
         self._check_adapter_is_served()
-        if self.train.choose and self.prompts.validation is None:
+        choose = self.train.choose
+        if choose and not self.train.searches and self.prompts.validation is None:
             raise ValueError("train.choose compares checkpoints on held-out prompts: set prompts.validation")
+        if self.evaluate.drift is None and self.train.stay_close:
+            raise ValueError("train.stay_close needs ordinary prompts: set evaluate.drift: {}")
+        if self.evaluate.drift is None and choose and choose.limits and choose.limits.max_drift:
+            raise ValueError(
+                "the model is chosen under a limit on drift, which this run does not measure: set evaluate.drift: {}, "
+                "or train.choose.limits.max_drift: null"
+            )
         return self
+
+    @property
+    def rewards(self) -> tuple[KindOptions, ...]:
+        """The second opinions, and then the training reward. The first one decides between models."""
+        return (*self.evaluate.rewards.values(), *filter(None, [self.reward]))
+
+    @property
+    def measures_drift(self) -> bool:
+        """Whether the run has the stages for it: if it is evaluated or searches."""
+        is_evaluated = self.prompts.evaluation or self.evaluate.benchmarks or self.train.searches
+        return self.evaluate.drift is not None and bool(is_evaluated)
 
     @property
     def policy_engine(self) -> KindOptions:
@@ -454,7 +515,7 @@ class RunConfig(JobConfig):
             check_engine("sample.engine", sample.engine, "compute.sample", compute.sample)
             check_room("sample", sample.engine, sample.max_tokens)
         is_compared = self.prompts.evaluation or self.train.choose
-        if is_compared or self.evaluate.benchmarks or self.evaluate.engine:
+        if is_compared or self.evaluate.benchmarks or self.evaluate.engine or self.train.stay_close:
             check_engine(self.policy_engine_key, self.policy_engine, "compute.sample", compute.sample)
         if is_compared:
             check_room("sample", self.policy_engine, sample.max_tokens, self.policy_engine_key)
@@ -484,7 +545,8 @@ class RunConfig(JobConfig):
     def _check_adapter_is_served(self) -> None:
         """The trained policy must be one that the engine can sample from, where anything samples from it."""
         rounds, adapter = self.rounds, self.train.adapter
-        engines = {self.policy_engine_key: self.policy_engine} if self.prompts.evaluation else {}
+        is_sampled = self.prompts.evaluation or self.train.searches
+        engines = {self.policy_engine_key: self.policy_engine} if is_sampled else {}
         if rounds.num > 1 and rounds.resample and self.sample.model is None:
             sources = self.sample.resolved_sources
             engines |= {f"{each.key}.engine": each.engine for each in sources if each.model_name is None}
@@ -531,7 +593,8 @@ class RunConfig(JobConfig):
     @property
     def sources(self) -> tuple[PromptSource, ...]:
         """Every file or folder that rows are read from."""
-        given = (self.prompts.train, self.prompts.validation, self.prompts.evaluation)
+        ordinary = self.evaluate.drift.prompts if self.evaluate.drift else None
+        given = (self.prompts.train, self.prompts.validation, self.prompts.evaluation, ordinary)
         return tuple(source for source in given if source is not None)
 
 

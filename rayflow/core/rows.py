@@ -487,6 +487,34 @@ class ExactLogprobs(Row):
 
 
 @dataclass(frozen=True, kw_only=True)
+class TopLogprobs(Row):
+    """A model's next-token distributions along one response of n tokens, flattened (see `training.kl`).
+
+    Attributes:
+        top_token_ids: [n * k], the k most likely tokens at each position.
+        top_logprobs: [n * (k + 1)], their log-probabilities, and that of all other tokens together.
+    """
+
+    top_token_ids: Int32s
+    top_logprobs: Float32s
+
+
+@dataclass(frozen=True, kw_only=True)
+class StartResponse(TopLogprobs):
+    """View: the starting model's response to an ordinary prompt, with its distributions."""
+
+    prompt_token_ids: Int32s
+    token_ids: tuple[Int32s, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class SummedKl(Row):
+    """KL(start || policy), summed over the tokens of a `StartResponse`."""
+
+    nats: float
+
+
+@dataclass(frozen=True, kw_only=True)
 class Diversity(Row):
     """How different the responses to one prompt are.
 

@@ -70,22 +70,32 @@ class Collapse:
     @property
     def signs(self) -> list[str]:
         """What has become clearly worse, as phrases; empty where nothing has."""
+        signs = list(filter(None, [self.shrinkage(SHRUNK)]))
+        for fault, old, new in self.faults:
+            if new - old > RISE:
+                signs.append(f"{percent(new, 0)} of responses {fault} (before: {percent(old, 0)})")
+        return signs
+
+    def shrinkage(self, min_ratio: float) -> str:
+        """A phrase if the policy's mean length is below this fraction of the baseline's, or else empty."""
         before, after = self.baseline, self.policy
-        signs = []
         # A baseline that loops until `max_tokens` is long, and a policy that has stopped looping has not collapsed.
-        if after.mean_words < SHRUNK * min(before.mean_words, before.mean_words_without_loops):
-            signs.append(
+        if after.mean_words < min_ratio * min(before.mean_words, before.mean_words_without_loops):
+            return (
                 f"responses shrank from {fixed(before.mean_words, 0)} to {fixed(after.mean_words, 0)} words"
             )
-        for fault, old, new in (
+        return ""
+
+    @property
+    def faults(self) -> tuple[tuple[str, float, float], ...]:
+        """Each fault, with the fraction of the baseline's and of the policy's responses that have it."""
+        before, after = self.baseline, self.policy
+        return (
             ("are repetitive", before.repetitive, after.repetitive),
             ("copy the prompt", before.copied, after.copied),
             ("are off topic", before.off_topic, after.off_topic),
             ("are identical to a response to another prompt", before.duplicated, after.duplicated),
-        ):
-            if new - old > RISE:
-                signs.append(f"{percent(new, 0)} of responses {fault} (before: {percent(old, 0)})")
-        return signs
+        )
 
     @property
     def warning(self) -> str:
@@ -103,21 +113,28 @@ class Collapse:
         return asdict(self) | {"signs": self.signs}
 
 
-def collapse(rows: Sequence[tuple[Responses, Responses]], topic_column: str | None = None) -> Collapse:
+def collapse(
+    rows: Sequence[tuple[Responses, Responses]],
+    topic_column: str | None = None,
+    phrase_rise: float = PHRASE_RISE,
+    phrase_min_prompts: int = PHRASE_MIN_PROMPTS,
+) -> Collapse:
     """Compare (policy, baseline) responses by prompt; `topic_column` is used where a row has it."""
     policy, baseline = zip(*rows[:: -(-len(rows) // MAX_PROMPTS)], strict=True)
     stats = _text_stats(baseline, topic_column), _text_stats(policy, topic_column)
-    return Collapse(*stats, _shared_phrase(baseline, policy))
+    return Collapse(*stats, _shared_phrase(baseline, policy, phrase_rise, phrase_min_prompts))
 
 
-def _shared_phrase(baseline: Sequence[Responses], policy: Sequence[Responses]) -> SharedPhrase | None:
-    """The phrase whose frequency rose most, if it rose by more than `PHRASE_RISE`."""
+def _shared_phrase(
+    baseline: Sequence[Responses], policy: Sequence[Responses], max_rise: float, min_prompts: int
+) -> SharedPhrase | None:
+    """The phrase whose frequency rose most, if it rose by more than `max_rise`."""
     before, after = (
         Counter(phrase for row in rows for phrase in _own_phrases(row)) for rows in (baseline, policy)
     )
-    frequent = sorted(phrase for phrase, num in after.items() if num >= PHRASE_MIN_PROMPTS)
+    frequent = sorted(phrase for phrase, num in after.items() if num >= min_prompts)
     text = max(frequent, key=lambda phrase: after[phrase] - before[phrase], default="")
-    if after[text] - before[text] <= PHRASE_RISE * len(policy):
+    if after[text] - before[text] <= max_rise * len(policy):
         return None
     return SharedPhrase(text, before[text] / len(policy), after[text] / len(policy))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import itertools
 import math
 import time
@@ -26,14 +27,15 @@ from rayflow.pipeline.checks.spend import print_planned_calls, print_spent
 from rayflow.pipeline.plan import Plan, check_before, stored_stages
 from rayflow.pipeline.progress.monitor import ProgressMonitor, stopwatch
 from rayflow.pipeline.progress.stage import StageCount, stream_counts
-from rayflow.pipeline.retry.failures import RowIds, count_of
+from rayflow.pipeline.retry.failures import RowIds, count_of, failed_rows
 from rayflow.pipeline.retry.stages import Retry, rows_to_retry, say_retry
 from rayflow.pipeline.run_dir import open_run, store_config
 from rayflow.pipeline.runners.base import OnStep, Runner
 from rayflow.pipeline.runners.local import LocalRunner
-from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, WholeStage
+from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, Step, WholeStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.score import guard_advice
+from rayflow.pipeline.stages.set_aside import SetAsideStage
 from rayflow.pipeline.user_code.changes import CodeCheck, check_code, edits_since
 from rayflow.runtime.signals import stoppable
 from rayflow.storage.artifact import Artifact, Manifest
@@ -69,6 +71,7 @@ class Pipeline:
         self._listed: set[str] = set()
         self._account: Account | None = None
         self._with_runner = ExitStack()
+        self._is_inner = False
 
     def run(
         self,
@@ -229,7 +232,7 @@ class Pipeline:
                 continue
             read = dict.fromkeys(name for stage in todo for name in plan.inputs(stage) if name not in own)
             awaited = [plan.stages[name] for name in read if not plan.artifacts[name].committed]
-            if all(isinstance(stage, PromptStage) for stage in awaited):
+            if all(isinstance(stage, PromptStage | SetAsideStage) for stage in awaited):
                 for stage in awaited:
                     self._run_whole(stage)
                 found.append(todo)
@@ -279,7 +282,9 @@ class Pipeline:
     def _run_whole(self, stage: WholeStage) -> None:
         plan, artifact = self._plan, self._plan.artifacts[stage.name]
         identity = plan.identities[stage.name]
-        context = StageContext(artifact, identity, plan.artifacts, self._runner, self._console, self._on_step)
+        context = StageContext(
+            artifact, identity, plan.artifacts, self._runner, self._console, self._on_step, self._run_inner
+        )
         start = time.time()
         self._discard_answers(self._new([stage]))
         with (
@@ -292,7 +297,25 @@ class Pipeline:
         self._say("[green]✓[/]", artifact.commit(start, spent(), extra, count.tally))
         self._discard_answers([stage])
 
+    def _run_inner(self, steps: Sequence[Step], folder: Place) -> dict[str, Artifact]:
+        """See `StageContext.run_steps`. They use the runner and the account of the stage that asks."""
+        inner = copy.copy(self)
+        inner._plan, inner._is_inner, inner._with_failures = self._plan.inner(steps, folder), True, []
+        artifacts = inner._plan.artifacts
+        for place, step in enumerate(steps):
+            todo = [stage for stage in step if not artifacts[stage.name].committed]
+            failed = {index for stage in todo for index in failed_rows(artifacts[stage.name])}
+            for stage in todo if failed else ():  # they may have stopped the last command
+                artifacts[stage.name].forget(failed)
+            if todo and isinstance(todo[0], ShardStage):
+                inner._run_streams([todo, *inner._guests(todo, steps[place + 1 :])])
+            elif todo:
+                inner._run_whole(todo[0])
+        return artifacts
+
     def _say(self, mark: str, manifest: Manifest, note: str = "") -> None:
+        if self._is_inner:
+            return
         self._listed.add(manifest.name)
         rows = f"{manifest.num_rows:,} rows" if manifest.num_rows else ""
         failed = f"[yellow]{manifest.num_failed} failed or dropped[/]" if manifest.num_failed else ""

@@ -90,7 +90,7 @@ class Method:
         else:
             optimises = config.source == "direct" and self.needs.scores
             self.is_scored = optimises and self.reward is not None
-        self.optimises_reward = optimises or config.train.choose is not None
+        self.optimises_reward = optimises or (config.train.choose is not None and not config.evaluate.rewards)
 
 
 def _verified_tasks(reward: KindOptions | None, declared: RewardNeeds) -> frozenset[str]:

@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import itertools
 from collections import defaultdict
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from functools import cached_property
 from typing import Any
@@ -25,7 +25,7 @@ from rayflow.core.options import KindOptions
 from rayflow.errors import ArtifactError, ConfigError, RayflowError
 from rayflow.models.resolve import model_digest
 from rayflow.pipeline.method import Method
-from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage
+from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, Step
 from rayflow.storage.artifact import Amended, Artifact, as_written, fingerprint
 from rayflow.storage.paths import Place
 
@@ -34,7 +34,7 @@ PARTS = {
     "score": ("score",),
     "select": ("select", "pair"),
     "train": ("train",),
-    "evaluate": ("evaluate", "bench-*-result"),
+    "evaluate": ("evaluate", "verdict-*", "bench-*-result", "drift-sample-policy", "drift-kl"),
 }
 """The last stages of each part, in order, as names or shell patterns."""
 
@@ -54,11 +54,23 @@ class Plan:
         steps: in order; a tuple of shard stages runs as one stream, so that a later stage starts while
             earlier shards are still in the one before it.
         method: of a run, what the steps follow from; None for the other jobs.
+        folders: where stages are stored, if not by their number in the job's directory.
     """
 
     config: RunConfig | RewardConfig | EvaluateConfig
     steps: tuple[tuple[Stage, ...], ...]
     method: Method | None = None
+    folders: Mapping[str, Place] = field(default_factory=dict)
+
+    def inner(self, steps: Sequence[Step], folder: Place) -> Plan:
+        """The plan of further steps that are stored in `folder`, after those stages of this plan that they read."""
+        stages = [stage for step in steps for stage in step]
+        folders = {
+            each.name: folder / f"{place:02d}-{each.name}" for place, each in enumerate(stages, start=1)
+        }
+        read = self.needed(name for stage in stages for name in stage.inputs if name not in folders)
+        folders |= {name: self.artifacts[name].folder for name in read}
+        return Plan(self.config, (*((self.stages[name],) for name in read), *steps), self.method, folders)
 
     @cached_property
     def stages(self) -> dict[str, Stage]:
@@ -75,7 +87,7 @@ class Plan:
         """Where each stage is stored, `<root>/<NN>-<name>`, to be read as the whole run leaves it."""
         stored = stored_stages(self.config.root)
         alone = {
-            name: Artifact(self._folder(place, name, stored.get(name, [])))
+            name: Artifact(self.folders.get(name) or self._folder(place, name, stored.get(name, [])))
             for place, name in enumerate(self.stages, start=1)
         }
         return {name: self._as_seen_by(None, name, alone) for name in alone}

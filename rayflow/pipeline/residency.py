@@ -47,9 +47,12 @@ def runners(config: RunConfig, steps: Steps, console: Console, dry_run: bool = F
         dry_run: only tell that.
     """
     compute = config.compute
+    steps = [*steps, *(inner for step in steps for stage in step for inner in stage.inner_steps)]
     wanted = compute.resident_workers
     if wanted == "auto":
-        wanted = config.rounds.num > 1 or (not dry_run and is_laptop_run(config, steps))
+        wanted = (
+            config.rounds.num > 1 or config.train.searches or (not dry_run and is_laptop_run(config, steps))
+        )
     if wanted and (reason := why_not_resident(config, steps)):
         console.print(f"[yellow]Workers restart at every step:[/] {verbatim(reason)}.", soft_wrap=True)
         wanted = False

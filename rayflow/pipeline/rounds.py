@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from rich.console import Console
 
@@ -27,15 +27,21 @@ from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.execute import make_way
 from rayflow.pipeline.plan import Plan, stored_stages
+from rayflow.pipeline.plans.drift import STAY_STAGES
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.reuse import remade, same_making, share, take_over
 from rayflow.pipeline.run_dir import open_run, stored_config
 from rayflow.pipeline.stages.benchmark import BenchmarkStage
+from rayflow.pipeline.stages.drift import START_STAGES
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.pipeline.stages.search import candidates_of
 from rayflow.pipeline.user_code.changes import check_code
 from rayflow.storage.artifact import Artifact, differences
 from rayflow.storage.files import read_json, write_json
 from rayflow.storage.paths import Place
+from rayflow.training.search import winner
+
+Config = TypeVar("Config", bound=RunConfig)
 
 PLACED = ("name", "runs_dir", "rounds", "compute", "budget")
 """Settings that are the whole run's: a round's folder, what rounds there are, and the machines and budget of all."""
@@ -56,6 +62,17 @@ def round_configs(config: RunConfig) -> Iterator[RunConfig]:
     for number in range(1, config.rounds.num + 1):
         yield (made := round_config(config, number, model))
         model = str(trained_model(made))
+        if candidates := candidates_of(build_run_plan(made).artifacts["train"]):
+            config = starting_at(config, winner(candidates).learning_rate)
+
+
+def starting_at(config: Config, learning_rate: float | None) -> Config:
+    """The configuration whose `learning_rate: auto` begins at an earlier search's winner, if there was one."""
+    train = config.train
+    if learning_rate is None or train.learning_rate != "auto" or train.choose is None:
+        return config
+    choose = train.choose.model_copy(update={"first_rate": learning_rate})
+    return config.model_copy(update={"train": train.model_copy(update={"choose": choose})})
 
 
 def checked_rounds(config: RunConfig) -> list[RunConfig]:
@@ -183,7 +200,7 @@ def _later(config: RunConfig, number: int, model: str) -> dict[str, Any]:
     return settings | {
         "sample": sample,
         "reference": config.reference.model_copy(update={"model": reference}),
-        "evaluate": config.evaluate.model_copy(update={"baseline_model": baseline}),
+        "evaluate": config.evaluate.against(baseline, first),
     }
 
 
@@ -234,14 +251,15 @@ def renew(plan: Plan, first: Plan | None, force: Sequence[str], console: Console
         code.store(plan)
         if first is not None:
             take_over(first, plan)
-        _share_benchmark_baselines(plan)
+        _share_baselines(plan)
 
 
-def _share_benchmark_baselines(plan: Plan) -> None:
-    """Take the base model's responses to the benchmarks from the first round, so that it answers them once."""
+def _share_baselines(plan: Plan) -> None:
+    """Take the base model's responses to benchmarks and ordinary prompts from the first round: it answers them once."""
     stored = stored_stages(plan.config.root.parent / round_name(1))
-    for stage in plan.stages.values():
-        for name in stage.baseline if isinstance(stage, BenchmarkStage) else ():
+    chains = [stage.baseline for stage in plan.stages.values() if isinstance(stage, BenchmarkStage)]
+    for chain in (*chains, START_STAGES, STAY_STAGES):
+        for name in (name for name in chain if name in plan.stages):
             fitting = (Artifact(path) for path in stored.get(name, []))
             found = next((a for a in fitting if a.committed and a.identity == plan.identities[name]), None)
             if found is not None:

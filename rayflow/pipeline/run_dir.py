@@ -30,6 +30,7 @@ _INSIDE = re.compile(
     r"(?<=[^/])/(round-\d+|rows/[^/]+/seed-[^/]+|gold/[^/]+/candidates|trained/version-\d+|attempts/[^/]+/run)$"
 )
 """The runs that rounds, studies and refreshes make in their own folders."""
+_IN_SEARCH = re.compile(r"/\d\d-train/search(/[^/]+){0,2}$")
 _OF_STUDY = re.compile(r"preferences|proxy(-\w+)?|shared")
 """Those right in a study's folder, whose names any run may have."""
 
@@ -40,7 +41,7 @@ def run_name(root: Place) -> str:
     "NAME", "NAME/round-2", "STUDY/rows/ROW/seed-1". Names of runs have no slash, so below one folder of
     runs no two are the same.
     """
-    top = root.absolute()
+    top = root = as_place(_IN_SEARCH.sub("", str(root.absolute())))
     while found := _INSIDE.search(str(top)):
         top = as_place(str(top)[: found.start()])
     if _OF_STUDY.fullmatch(top.name) and (top.parent / "config.yaml").exists():

@@ -67,6 +67,8 @@ def overlaps(done: Mapping[str, Artifact], stages: Mapping[str, Stage]) -> tuple
         stages: what wrote them.
     """
     there = {part: name for part, name in _PROMPTS.items() if name in done}
+    if "validation" in there and stages["valid-prompts"].inputs:  # set aside, and not trained on
+        del there["validation"]
     if len(there) < 2:
         return ()
     names = {part: _names(done[name], stages[name].writes) for part, name in there.items()}

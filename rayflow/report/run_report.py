@@ -31,6 +31,7 @@ from rayflow.report.benchmarks import (
 from rayflow.report.charts import mean_of
 from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
 from rayflow.report.gains import GainsSection, example_heading, gains_lead, gains_section, gains_summary
+from rayflow.report.method_name import method_name
 from rayflow.report.model_card import write_model_card
 from rayflow.report.origins import OriginsSection, origins_notes, origins_section, origins_summary
 from rayflow.report.overlap import overlaps
@@ -67,6 +68,14 @@ from rayflow.report.selection import (
     selection_summary,
 )
 from rayflow.report.training import TrainingSection, training_figures, training_section, training_summary
+from rayflow.report.verdict import (
+    VerdictSection,
+    candidate_figures,
+    drift_card,
+    verdict_lead,
+    verdict_section,
+    verdict_summary,
+)
 from rayflow.report.win_rate import (
     EvaluationSection,
     answered,
@@ -86,6 +95,7 @@ _COMPARED = (
 )
 
 FIGURES = {
+    "verdict": candidate_figures,
     "evaluation": evaluation_figures,
     "selection": selection_figures,
     "pairing": pairing_figures,
@@ -100,6 +110,8 @@ class ReportData(JobReport):
 
     Attributes:
         method: one line, such as "rso: rejection (beta 0.5) x first_round x hinge_norm".
+        method_name: what people call it, such as "RSO with DPO".
+        verdict: None until training has ended.
         model: the policy's starting model (the SFT model).
         reward: what scored the candidates.
         missing_eos_penalty: what that takes from a response that was cut at max_tokens, in units of the reward; None
@@ -121,6 +133,8 @@ class ReportData(JobReport):
     method: str
     model: str
     reward: str
+    method_name: str = ""
+    verdict: VerdictSection | None = None
     missing_eos_penalty: float | None = None
     selection: SelectionSection | None = None
     pairing: PairingSection | None = None
@@ -160,7 +174,7 @@ def report(plan: Plan) -> tuple[Place, str]:
         The page's path, and for the terminal the result in a sentence or two, with a pair of responses.
     """
     data = collect(plan)
-    write_model_card(plan, data.method, lead(data), notes(data))
+    write_model_card(plan, f"{data.method_name}: {data.method}", lead(data), notes(data))
     parts = (lead(data), benchmarks_text(data.benchmarks), typical_sample(data))
     return write_report(data, plan.config.root), "\n\n".join(filter(None, parts))
 
@@ -168,7 +182,7 @@ def report(plan: Plan) -> tuple[Place, str]:
 def write_card_of(plan: Plan, folder: Place, note: str) -> None:
     """Write the card of a model that was made of a run's trained one, such as by merging, and say how."""
     data = collect(plan)
-    write_model_card(plan, data.method, lead(data), [note, *notes(data)], folder)
+    write_model_card(plan, f"{data.method_name}: {data.method}", lead(data), [note, *notes(data)], folder)
 
 
 def collect(plan: Plan) -> ReportData:
@@ -187,6 +201,8 @@ def collect(plan: Plan) -> ReportData:
     return ReportData(
         **job_facts(plan),
         method=" x ".join(method if parts else (f"{config.source} data", *method)),
+        method_name=method_name(config),
+        verdict=verdict_section(plan, pairs, benchmarks),
         model=model_name(config.model),
         reward=title_of(config.reward) if config.reward else "none",
         # A verifier already counts a truncated response as wrong.
@@ -252,8 +268,19 @@ def render(data: ReportData) -> str:
 
 
 def lead(data: ReportData) -> str:
-    """The result in one or two sentences."""
-    benchmarks = benchmarks_lead(data.benchmarks)
+    """The result, one finding on each line."""
+    verdict, benchmarks = data.verdict, benchmarks_lead(data.benchmarks)
+    if verdict is not None and verdict.training is not None:
+        right = "" if verdict.training.is_binary else gains_lead(data.gains)
+        lines = [*verdict_lead(verdict, f"{right} {verdict.training.gain}".strip()), benchmarks]
+    else:
+        result = _result(data, benchmarks)
+        lines = [result] if verdict is None else list(verdict_lead(verdict, result))
+    return "\n".join(filter(None, lines))
+
+
+def _result(data: ReportData, benchmarks: str) -> str:
+    """Of a run without a finished comparison of two models."""
     if data.evaluation is not None:
         warning = data.collapse.warning if data.collapse else ""
         return " ".join(
@@ -276,6 +303,8 @@ def typical_sample(data: ReportData) -> str:
     Returns:
         The prompt, with a response before and after training; "" without any.
     """
+    if data.verdict is not None and data.verdict.learning_rate is None:
+        return ""
     if data.gains is not None and data.gains.example is not None:
         return _sample_text(example_heading(data.gains), data.gains.example)
     if data.samples is None or data.evaluation is None or not data.samples.samples:
@@ -323,11 +352,15 @@ def cards(data: ReportData) -> list[Card]:
         first.insert(0, Card("Right responses", after, before=before, detail="before → after training"))
     if "evaluation" in data.not_part_of_run:
         first = benchmark_cards(data.benchmarks)
+    reward = [] if data.reward == "none" else [_reward_card(data)]
+    if (verdict := data.verdict) is not None:
+        if verdict.training is not None:  # each gain once
+            first, reward = [each.card for each in (*verdict.second[:1], verdict.training)], []
+        first = [*first[:2], *drift_card(verdict)]
     time = time_card(data)
     if data.gpu_hours is not None:
         time = replace(time, detail=f"{words.number(data.gpu_hours)} GPU hours; {time.detail}")
     accepted = [] if "selection" in data.not_part_of_run else [acceptance_card(data.selection)]
-    reward = [] if data.reward == "none" else [_reward_card(data)]
     return [*[*first, *reward, *accepted][:3], time]
 
 
@@ -347,7 +380,8 @@ def summary(data: ReportData) -> dict[str, Any]:
     """The content of `summary.json`.
 
     Returns:
-        What `page.summary_of` adds, and `method`, `model`, `reward`;
+        What `page.summary_of` adds, and `method`, `method_name`, `model`, `reward`;
+        `choice`, `second_opinions`, `drift`: see `verdict.verdict_summary`;
         `missing`: names of the sections below that are null because their stage has not run; a run without
             held-out prompts and benchmarks always lists `evaluation` and `samples`;
         `evaluation`: `win_rate`, `low`, `high`, `tie_rate` (shares), `excludes_half`, `confidence`,
@@ -375,6 +409,8 @@ def summary(data: ReportData) -> dict[str, Any]:
     pairing, samples = data.pairing, data.samples
     content = {
         "method": data.method,
+        "method_name": data.method_name,
+        **verdict_summary(data.verdict),
         "model": data.model,
         "reward": data.reward,
         "missing": [*data.missing, *(("evaluation", "samples") if data.evaluates_nothing else ())],
@@ -406,7 +442,10 @@ def summary(data: ReportData) -> dict[str, Any]:
 def notes(data: ReportData) -> list[str]:
     """What a reader must know before quoting the numbers: derived from the data, then the run's own notes."""
     penalty = data.missing_eos_penalty
-    found = evaluation_notes(data.evaluation, penalty) if data.evaluation else []
+    evaluation = data.evaluation
+    if evaluation and data.verdict and data.verdict.second:  # the note would ask for a second opinion
+        evaluation = replace(evaluation, optimised=False)
+    found = evaluation_notes(evaluation, penalty) if evaluation else []
     found += benchmark_notes(data.benchmarks)
     found += origins_notes(data.origins) if data.origins else []
     found += selection_notes(data.selection, penalty) if data.selection else []

@@ -112,7 +112,7 @@ def training_section(plan: Plan, loss: KindOptions) -> TrainingSection:
         history=history,
         loss=title_of(loss),
         num_epochs=options.num_epochs if reached is None else reached,
-        kept_step=kept_step(history) if options.choose is not None else None,
+        kept_step=kept_step(history) if options.validates_checkpoints else None,
         unshared=train.manifest().extra.get("unshared"),
     )
 

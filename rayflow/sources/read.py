@@ -66,9 +66,10 @@ DUPLICATES = {
 }
 OTHER_CHECKS = "duplicate prompt with other columns"
 """A row that repeats an earlier one but for columns that a reward may read, such as its tests or constraints."""
+UNFIT = "bundled prompt does not fit the model"
 DROPPED = frozenset(
     {*DUPLICATES.values(), OTHER_SPLIT, NO_PREFERENCE, UNDESIRED, SAME, NEAR, IN_BENCHMARK, BEYOND_LIMITS}
-    | {UNANSWERED, OTHER_CHECKS}
+    | {UNANSWERED, OTHER_CHECKS, UNFIT}
 )
 """Reasons of rows that were left out on purpose: counted, but not as failed."""
 FIRST_ROWS = 1000

@@ -67,6 +67,8 @@ def write_project(folder: Path, reward: str = "sentiment") -> list[str]:
 def _shipped(reward: str, name: str) -> dict[str, str]:
     text = _bundled(f"jobs/configs/{_SHIPPED[reward]}")
     text = re.sub(r"^name: .*$", f"name: {name}", text, flags=re.MULTILINE)
+    # A demo's fixed rate suits only its own model and prompts.
+    text = re.sub(r"learning_rate: [0-9].*", "learning_rate: auto", text)
     prompts = parse_yaml(text)["prompts"]
     # Where one file is split by `hash_range`, it is written once, as the training prompts.
     targets = {prompts["train"]["path"]: _TRAIN}

@@ -27,6 +27,7 @@ class TrainJob:
         orders: in how many orders the file holds each item, one after the other and alike in their loss units; an
             epoch trains on one of them, drawn anew by (seed, epoch).
         memory_limit: the largest memory settings to use, after a GPU ran out of memory (see `out_of_memory`).
+        ordinary_path: Parquet file of `StartResponse` rows, for `options.stay_close`.
     """
 
     options: TrainOptions
@@ -38,6 +39,7 @@ class TrainJob:
     objective: Objective = "policy"
     orders: int = 1
     memory_limit: MemorySettings | None = None
+    ordinary_path: Place | None = None
 
     @property
     def metrics_path(self) -> Place:

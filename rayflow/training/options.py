@@ -8,8 +8,10 @@ from pydantic import (
     BeforeValidator,
     Field,
     FieldSerializationInfo,
+    PositiveFloat,
     PositiveInt,
     field_serializer,
+    field_validator,
     model_validator,
 )
 
@@ -18,6 +20,7 @@ from rayflow.core.options import STORED, LossOptions, Options
 
 Objective = Literal["policy", "reward"]
 """What is trained: a policy, or a reward model (see `scorers`)."""
+Precision = Literal["bfloat16", "float32"]
 Rounding = Literal["stochastic", "nearest"]
 """How float32 master weights become bfloat16 weights (see `backends.rounding`)."""
 _ADAPTER_RATE = 1e-4
@@ -32,24 +35,64 @@ def _or_auto(kind: Any) -> BeforeValidator:
     return BeforeValidator(lambda value: value, json_schema_input_type=Literal["auto"] | kind)
 
 
+class LimitOptions(Options):
+    """The limits that a model must keep to be chosen, or to be called better. null disables a limit.
+
+    Attributes:
+        max_drift: KL(start || trained) on ordinary prompts, in nats per token. 0.05 is about 5% of perplexity.
+        max_guard_rise: the rise in the fraction of responses that fail a guard of a reward.
+        max_fault_rise: the rise in the fraction of responses that are repetitive, copied, off topic or identical, and
+            in the repetition on ordinary prompts.
+        max_phrase_rise: the rise in the fraction of responses that share four words which are not in their prompt.
+        min_length_ratio: the mean response length relative to the baseline's, on the task and on ordinary prompts.
+    """
+
+    max_drift: float | None = Field(default=0.05, gt=0)
+    max_guard_rise: float | None = Field(default=0.05, ge=0, le=1)
+    max_fault_rise: float | None = Field(default=0.15, ge=0, le=1)
+    max_phrase_rise: float | None = Field(default=0.25, gt=0, le=1)
+    min_length_ratio: float | None = Field(default=0.66, ge=0, le=1)
+
+
 class ChoiceOptions(Options):
-    """Checkpoint selection and early stopping, by proxy win rate on the validation prompts (`prompts.validation`).
+    """Model selection by win rate on validation prompts, under the first of `evaluate.rewards` or else the reward.
 
     A checkpoint is not selected if more than `max_failed_fraction` of these prompts have no score, because its win
     rate is not comparable with the others.
 
     Attributes:
-        every_steps: optimizer steps between evaluations. The last step is always evaluated.
+        every_steps: evaluate each training after this many optimizer steps and at its end, and keep its best
+            checkpoint. If unset, the last one is kept.
         patience: stop after this many evaluations in a row without improvement. If unset, training runs to the end.
         num_samples: responses per validation prompt.
         baseline: what the policy is compared with. "target": the targets of the validation prompts (RSO, section 4).
-            "sft": responses of the starting policy (`evaluate.baseline_model`).
+            "sft": responses of the starting policy (`evaluate.baseline_model`). With `limits` it is "sft".
+        limits: choose among the trained models, their averages and the starting model, within these limits. They are
+            on unless the run has one learning rate and `every_steps`.
+        scales: the averages that may be tried: start + scale * (trained - start). For LoRA, the adapter's scale.
+        first_rate: where `learning_rate: auto` begins, in place of a guess. Later rounds and refreshes begin at the
+            last winner.
     """
 
-    every_steps: int = Field(gt=0)
+    every_steps: int | None = Field(default=None, gt=0)
     patience: int | None = Field(default=None, gt=0)
     num_samples: int = Field(default=4, gt=0)
     baseline: Literal["target", "sft"] = "target"
+    limits: Annotated[LimitOptions | None, Earlier(absent=None)] = None
+    scales: Annotated[tuple[Annotated[float, Field(gt=0, lt=1)], ...], Earlier(absent=[0.7, 0.5, 0.3])] = (
+        0.7,
+        0.5,
+        0.3,
+    )
+    first_rate: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
+
+    @model_validator(mode="after")
+    def _fits(self) -> ChoiceOptions:
+        if self.patience and not self.every_steps:
+            raise ValueError("patience counts the evaluations during training: set every_steps too")
+        if self.limits is not None and self.baseline != "sft":
+            raise ValueError("limits compare with the starting model's responses: set baseline: sft")
+        return self
 
 
 class AdapterOptions(Options):
@@ -86,8 +129,9 @@ class TrainOptions(Options):
         num_epochs: passes over the training data.
         batch_size: prompts per optimizer step, over all workers. A prompt counts once, however many responses and
             pairs it has.
-        learning_rate: the peak learning rate, reached at the end of the warmup. If unset, 1e-5, or 1e-4 with an
-            adapter.
+        learning_rate: the peak learning rate, reached at the end of the warmup. "auto" tries up to five rates on the
+            same samples and keeps the best model (see `choose`), and a list tries those rates. If unset, 1e-5, or
+            1e-4 with an adapter.
         lr_scheduler: the schedule after the warmup: linear or cosine decay to 0, or constant.
         warmup_fraction: the fraction of all optimizer steps during which the learning rate rises linearly.
         weight_decay: decoupled weight decay, as in AdamW, applied to every trained parameter.
@@ -113,7 +157,10 @@ class TrainOptions(Options):
         checkpoint_every_steps: optimizer steps between checkpoints; 0 saves none. Checkpoints that take over a minute
             are saved less often, so that saving takes at most a tenth of the time.
         keep_checkpoints: how many of the newest checkpoints stay on disk.
-        choose: keep the checkpoint with the best proxy win rate, and stop early. If unset, the last one is kept.
+        choose: keep the model with the best win rate on validation prompts. If unset, and with one learning rate, the
+            last one is kept.
+        stay_close: the weight of a KL term that keeps the model near its start on ordinary prompts (`evaluate.drift`).
+            At 1, these prompts' tokens together weigh as much as the task's. 0 disables it.
         adapter: train a LoRA adapter. If unset, all weights are trained.
     """
 
@@ -125,13 +172,13 @@ class TrainOptions(Options):
     loss: LossOptions = Field(default={"kind": "sigmoid_norm"}, validate_default=True)
     num_epochs: int = Field(default=1, ge=1)
     batch_size: int = Field(default=32, ge=1)
-    learning_rate: float = Field(default=1e-5, gt=0)
+    learning_rate: PositiveFloat | tuple[PositiveFloat, ...] | Literal["auto"] = 1e-5
     lr_scheduler: Literal["linear", "cosine", "constant"] = "linear"
     warmup_fraction: float = Field(default=0.1, ge=0, lt=1)
     weight_decay: float = Field(default=0.0, ge=0)
     max_grad_norm: float = Field(default=1.0, ge=0)
     optimizer: Literal["adamw", "adafactor"] = "adamw"
-    precision: Literal["bfloat16", "float32"] = "bfloat16"
+    precision: Precision = "bfloat16"
     rounding: Annotated[Rounding, Earlier(absent="stochastic")] = "stochastic"
     micro_batch_tokens: Annotated[int, Field(ge=1), _or_auto(PositiveInt)] = 2048
     gradient_checkpointing: Annotated[bool, _or_auto(bool)] = False
@@ -142,6 +189,52 @@ class TrainOptions(Options):
     keep_checkpoints: int = Field(default=2, ge=1)
     choose: ChoiceOptions | None = None
     adapter: Annotated[AdapterOptions | None, Earlier(absent=None)] = None
+    stay_close: Annotated[float, Earlier(absent=0.0)] = Field(default=0.0, ge=0)
+
+    @property
+    def rates(self) -> tuple[float, ...]:
+        """The learning rates that are given; none for "auto"."""
+        if self.learning_rate == "auto":
+            return ()
+        return self.learning_rate if isinstance(self.learning_rate, tuple) else (self.learning_rate,)
+
+    @property
+    def searches(self) -> bool:
+        """Whether the model is chosen under limits, among learning rates and averages."""
+        return self.choose is not None and self.choose.limits is not None
+
+    @property
+    def validates_checkpoints(self) -> bool:
+        """Whether the training workers evaluate checkpoints."""
+        return self.choose is not None and self.choose.every_steps is not None
+
+    @field_validator("learning_rate", mode="wrap")
+    @classmethod
+    def _is_a_rate(cls, value: Any, validate: Any) -> Any:
+        """One sentence for a mistake, not one for each of the three forms."""
+        try:
+            if rates := validate(value):
+                return tuple(dict.fromkeys(rates)) if isinstance(rates, tuple) else rates
+        except ValueError:
+            pass
+        raise ValueError("Input should be a finite number greater than 0, a list of such numbers, or auto")
+
+    @model_validator(mode="before")
+    @classmethod
+    def _several_rates_are_chosen_under_limits(cls, data: Any) -> Any:
+        if not isinstance(data, dict):
+            return data
+        rate, choose = data.get("learning_rate"), data.get("choose")
+        has_several = rate == _AUTO or isinstance(rate, list | tuple)
+        if isinstance(choose, ChoiceOptions):
+            choose = choose.model_dump(exclude_unset=True)
+        if choose is None and has_several:
+            choose = {}
+        if isinstance(choose, dict) and (
+            has_several or not choose.get("every_steps") or choose.get("limits") is not None
+        ):
+            return data | {"choose": {"baseline": "sft", **choose, "limits": choose.get("limits") or {}}}
+        return data
 
     @property
     def automatic(self) -> frozenset[str]:

@@ -72,6 +72,7 @@ class Batch:
         attention_mask: [b, t] int64, 0 at padding; None where prompts are shared, which needs none.
         forks: the prompts and branches of the only row, where prompts are shared; None otherwise.
         head_chunks: in how many pieces the logits are computed.
+        top_token_ids, top_logprobs: the starting model's distribution at each target, for a KL term (see `kl`).
     """
 
     input_ids: torch.Tensor
@@ -84,6 +85,8 @@ class Batch:
     attention_mask: torch.Tensor | None
     forks: Forks | None
     head_chunks: int
+    top_token_ids: torch.Tensor | None = None
+    top_logprobs: torch.Tensor | None = None
 
     def inputs(self, model: Any) -> dict[str, Any]:
         """What a transformers model is called with. The model is told to attend to such rows."""

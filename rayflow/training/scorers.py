@@ -24,6 +24,7 @@ from rayflow.models.loading import Precision, disable_dropout, load_classifier, 
 from rayflow.models.resolve import load_tokenizer, read_config
 from rayflow.training.adapters import add_adapter, check_start, is_adapted
 from rayflow.training.heads import chunked_logprobs, token_logprobs
+from rayflow.training.kl import token_kl
 from rayflow.training.lean_layers import lean_layers
 from rayflow.training.pack import has_plain_head
 
@@ -49,8 +50,17 @@ class ResponseScorer(nn.Module):
         self.model = model
 
     def forward(self, batch: Batch) -> torch.Tensor:
-        """Summed log-probabilities of the responses: [m] float32, nats, EOS included, prompt excluded."""
+        """Summed log-probabilities of the responses: [m] float32, nats, EOS included, prompt excluded.
+
+        For a `kl.kl_batch` it is the summed KL of its one response.
+        """
+        if batch.top_token_ids is not None and batch.top_logprobs is not None:
+            return token_kl(self.logits(batch), batch.top_token_ids, batch.top_logprobs).sum()
         return response_logprobs(self.model, batch)
+
+    def logits(self, batch: Batch) -> torch.Tensor:
+        """[n, vocabulary], before each response token."""
+        return _own_logits(self.model, batch)
 
     def tokenizer(self, source: str) -> Any:
         """What is saved beside the model: the tokenizer as `source` has it."""

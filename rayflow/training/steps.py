@@ -18,16 +18,21 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import numpy as np
+import pyarrow.parquet as pq
 import torch
 
 from rayflow.core.options import build
+from rayflow.core.rows import StartResponse
+from rayflow.core.schema import from_table
 from rayflow.core.seeds import rng
-from rayflow.errors import DataError, StageError
+from rayflow.errors import DataError, DivergedError
 from rayflow.losses.base import Loss, LossInputs, implicit_rewards, loss_items, needs
 from rayflow.models.chat.multi_turn import is_own
+from rayflow.storage.paths import local
 from rayflow.training.backends.base import Backend, learning_rate
 from rayflow.training.batches import Batching, MicroStep, OptimizerStep, epoch_plan
 from rayflow.training.dataset import GroupFile, GroupLengths, TrainingGroup
+from rayflow.training.kl import kl_batch
 from rayflow.training.metrics import PEAK_GPU, PEAK_RSS, Metrics, Totals, averages, part_means
 from rayflow.training.pack import Batch, Layout, first_equal, pack
 from rayflow.training.shares import Share, components
@@ -75,6 +80,8 @@ class Steps:
         self.orders = job.orders
         self.per_epoch = self.batching.steps_per_epoch(len(self.members) // self.orders)
         self.total = options.num_epochs * self.per_epoch
+        path = job.ordinary_path
+        self.ordinary = [] if path is None else from_table(pq.read_table(local(path)), StartResponse)
 
     def plans(self, first: int) -> Iterator[tuple[int, OptimizerStep]]:
         """(1-based number, plan) of the optimizer steps after the first `first`."""
@@ -131,17 +138,19 @@ class Steps:
             if micro_step.weight:
                 inputs = batch.loss_inputs(micro_step.shares, logprobs, known, units)
                 loss = loss + loss_items(self.loss, inputs).sum() / units[self.loss.unit]
-            self.backend.backward(loss, i == len(micro_steps) - 1)
+            self.backend.backward(loss, i == len(micro_steps) - 1 and not self.ordinary)
             on_pass(next(fractions))
             scored.append((micro_step, logprobs.detach()))
         values = torch.from_numpy(self._exchanged(scored, batch)).to(logprobs)
+        own = plan.groups[rank :: self.backend.world_size]
+        chunks = [own[i : i + _GROUPS_AT_ONCE] for i in range(0, len(own), _GROUPS_AT_ONCE)]
+        ordinary = {}
+        if self.ordinary:
+            weight = sum(self._token_weight(each, batch, values, units) for each in chunks)
+            ordinary = {"stay_close/kl": self._stay_close(number, weight)}
         rate = learning_rate(self.options, number - 1, self.total)
         norm = self.backend.step(rate)
-        own = plan.groups[rank :: self.backend.world_size]
-        parts = [
-            self._totals(own[i : i + _GROUPS_AT_ONCE], batch, values, units)
-            for i in range(0, len(own), _GROUPS_AT_ONCE)
-        ]
+        parts = [self._totals(each, batch, values, units) for each in chunks]
         totals, memory = add_up_with_memory(self.backend, Totals.add(parts, len(self.part_units)))
         if not np.isfinite(totals[0]):
             wrong = [
@@ -153,11 +162,33 @@ class Steps:
         return averages(totals, time.monotonic() - started, self.objective) | {
             **part_means(totals, self.part_units, units),
             **memory,
+            **ordinary,
             "learning_rate": rate,
             "grad_norm": norm,
             "step": number,
             "epoch": number / self.per_epoch,
         }
+
+    def _token_weight(
+        self, members: Sequence[int], batch: _GlobalBatch, values: torch.Tensor, units: Mapping[str, int]
+    ) -> float:
+        """The loss's absolute derivative in each token's log-probability, summed over these groups' tokens."""
+        inputs = batch.whole(members, values.detach().requires_grad_(), units)
+        (slopes,) = torch.autograd.grad(loss_items(self.loss, inputs).sum(), inputs.logprobs)
+        return float((slopes.abs() * inputs.num_tokens).sum()) / units[self.loss.unit]
+
+    def _stay_close(self, number: int, own_weight: float) -> float:
+        """The step's last pass: one ordinary prompt on each worker. Returns their mean KL per token.
+
+        The term is relative to the task's token weight, which differs a thousandfold between losses and lengths.
+        """
+        backend = self.backend
+        row = self.ordinary[((number - 1) * backend.world_size + backend.rank) % len(self.ordinary)]
+        nats = backend.logprobs(kl_batch(row))
+        own = np.array([own_weight, len(row.token_ids[0]), float(nats.detach())])
+        weight, num_tokens, total = backend.add_up(own).tolist()
+        backend.backward(self.options.stay_close * weight * nats / num_tokens, True)
+        return total / num_tokens
 
     def _pack(self, micro_step: MicroStep, batch: _GlobalBatch) -> Batch:
         groups = ((batch.groups[share.group], share.responses) for share in micro_step.shares)
@@ -217,9 +248,9 @@ class _GlobalBatch:
         return loss_inputs(groups, values.index_select(0, sources.to(values.device)), num_tokens, units)
 
 
-def _not_finite(what: str, number: int, groups: GroupFile, members: Sequence[int]) -> StageError:
+def _not_finite(what: str, number: int, groups: GroupFile, members: Sequence[int]) -> DivergedError:
     names = ", ".join(groups[i].prompt_id for i in members)
-    return StageError(
+    return DivergedError(
         f"The {what} of optimizer step {number} is not finite (prompts {names}). "
         "Try a lower learning_rate, or precision: float32."
     )

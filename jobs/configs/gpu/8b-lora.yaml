@@ -28,7 +28,7 @@ reference: {precision: 4bit}
 train:
   loss: {kind: sigmoid_norm, gamma: 0.05}   # DPO; gamma is TRL's beta
   adapter: {kind: lora, rank: 16, base: 4bit}
-  learning_rate: 5.0e-6                     # ten times that of full fine-tuning
+  learning_rate: auto                       # tries a few rates, and keeps the best model within the limits
   batch_size: 16
 
 evaluate: {num_samples: 2}

@@ -27,7 +27,7 @@ pair: {kind: first_round}
 # zero_stage, gradient_checkpointing and micro_batch_tokens are chosen from the GPUs' memory.
 train:
   loss: {kind: sigmoid_norm, gamma: 0.05}   # DPO; gamma is TRL's beta
-  learning_rate: 5.0e-7
+  learning_rate: auto                       # tries a few rates, and keeps the best model within the limits
   batch_size: 32                            # prompts per optimizer step: up to 128 pairs
 
 evaluate: {num_samples: 4}

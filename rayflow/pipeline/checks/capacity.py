@@ -22,7 +22,7 @@ from rich.table import Table
 
 from rayflow.config import ComputeOptions, NodeOptions, PoolOptions, PromptSource, RunConfig
 from rayflow.config.reward import RewardConfig
-from rayflow.core.formatting import memory, verbatim
+from rayflow.core.formatting import count, memory, verbatim
 from rayflow.core.rows import Prompt
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.models.kv_cache import kv_cache
@@ -53,6 +53,8 @@ from rayflow.pipeline.stages.base import Resources, ShardStage, Stage, read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.pipeline.stages.set_aside import SetAsideStage, num_set_aside
+from rayflow.pipeline.stages.validation import validation_sampling
 from rayflow.runtime.gpu_specs import GIB, Gpu, gpu_called
 from rayflow.runtime.hardware import smallest_gpu
 from rayflow.runtime.nvidia import find_driver
@@ -69,6 +71,7 @@ from rayflow.training.memory import (
 )
 from rayflow.training.options import TrainOptions
 from rayflow.training.pass_sizes import PassSizes
+from rayflow.training.search import MAX_TRAININGS, first_rate, rate_text
 
 _BYTES_PER_TOKEN = 6
 """On disk, of a sampled token: its id and its text, compressed."""
@@ -312,8 +315,8 @@ def _of_reading(plan: Plan, stage: Stage, used: Resources, sizes: list[ModelSize
     gpu = gpu_for(plan.config.compute, pool)
     weights = sum(size.loaded(used.precision) for size in sizes)
     spread = max(1.0, pool.num_gpus)
-    count = _accepted(plan) if used.accepted_only else _drawn(plan, stage)
-    tokens = _read_tokens(plan, stage, count) if count else None
+    responses = _accepted(plan) if used.accepted_only else _drawn(plan, stage)
+    tokens = _read_tokens(plan, stage, responses) if responses else None
     block = f"compute.{_pool_name(plan, stage)}"
     return Need(
         stage=stage.name,
@@ -363,6 +366,8 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
     # Forward, backward through the layers, and, of what is trained, to its weights.
     times = (4 if options.adapter else 6) + (2 if options.gradient_checkpointing else 0)
     tokens = _read_tokens(plan, stage, accepted)
+    # A search holds the winner so far, the model that it came from, and the next model with its average.
+    trainings, models = (len(options.rates) or MAX_TRAININGS, 4) if options.searches else (1, 1)
     nodes = config.compute.nodes or _ASKED.get(_address(config.compute) or "", ())
     return Need(
         stage=stage.name,
@@ -371,8 +376,8 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
         least=state_bytes(size, options, workers),
         likely=training_bytes(size, options, workers, sizes),
         room=gpu.memory if gpu else None,
-        disk=kept * checkpoint_bytes(size, options) + saved_bytes(size, options),
-        hours=_hours(gpu, times * size.active, tokens and tokens * options.num_epochs),
+        disk=kept * checkpoint_bytes(size, options) + models * saved_bytes(size, options),
+        hours=_hours(gpu, times * size.active, tokens and tokens * options.num_epochs * trainings),
         busy=workers,
         warnings=(
             *tight_main_memory(size, options, pool, workers, nodes),
@@ -471,7 +476,44 @@ def _source(plan: Plan, stage: Stage) -> Stage:
 
 def _num_rows(plan: Plan, stage: Stage) -> int | None:
     """The prompts that a stage works on."""
-    stage = _source(plan, stage)
+    rows = _source_rows(plan, _source(plan, stage))
+    return rows and rows_after_set_aside(plan, stage, rows)
+
+
+def rows_after_set_aside(plan: Plan, stage: Stage, source_rows: int) -> int:
+    """Those of its source's rows that a stage works on: fewer if it validates on a part of the training prompts."""
+    is_set_aside = any(isinstance(plan.stages[name], SetAsideStage) for name in stage.inputs[:1])
+    return num_set_aside(source_rows) if is_set_aside else source_rows
+
+
+def describe_search(plan: Plan) -> str:
+    """The dry run's line on what a search adds to one training; "" without one."""
+    config, train = plan.config, plan.stages.get("train")
+    if train is None or not isinstance(config, RunConfig) or not config.train.searches:
+        return ""
+    options, rows, size = config.train, _num_rows(plan, train), model_size(config.model)
+    trainings = (
+        f"{count(len(options.rates), 'training')}" if options.rates else f"2 to {MAX_TRAININGS} trainings"
+    )
+    if not options.rates and rows and size:
+        steps = math.ceil(rows / options.batch_size) * options.num_epochs
+        trainings += f", beginning near {rate_text(first_rate(options, size.parameters, steps))}"
+    line = f"Learning rate search: {trainings}, on the same samples and scores."
+    validating = _num_rows(plan, plan.stages["valid-sample-sft"])
+    if not (rows and validating):
+        return line
+    responses = validating * validation_sampling(config).num_candidates
+    source = "set aside from training" if config.prompts.validation is None else "of prompts.validation"
+    line += f" Each model or average generates {count(responses, 'response')} to {count(validating, 'prompt')} {source}"
+    if accepted := _accepted(plan):
+        line += (
+            f", and each training reads up to {rows * accepted * options.num_epochs:,} responses. Sampling generates "
+            f"{rows * config.sample.num_drawn:,}, once"
+        )
+    return f"{line}."
+
+
+def _source_rows(plan: Plan, stage: Stage) -> int | None:
     artifact = plan.artifacts[stage.name]
     if artifact.committed:
         return artifact.manifest().num_rows

@@ -31,6 +31,7 @@ from rayflow.pipeline.checks.tokenization import tokenization_notes
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage
+from rayflow.pipeline.stages.drift import BundledPromptStage
 from rayflow.pipeline.stages.encode import GivenStage
 from rayflow.pipeline.stages.prompts import PromptStage, no_prompts
 from rayflow.rewards.base import reward_needs
@@ -113,7 +114,7 @@ def look_at(plan: Plan) -> list[Looked]:
     """
     found = []
     for name, stage in plan.stages.items():
-        if not isinstance(stage, PromptStage | GivenStage):
+        if not isinstance(stage, PromptStage | GivenStage) or isinstance(stage, BundledPromptStage):
             continue
         stored = plan.artifacts[name]
         is_stored = stored.committed and not stored.changes(plan.identities[name])

@@ -9,6 +9,7 @@ from rich.console import Console
 from rich.table import Table
 
 from rayflow.core.formatting import verbatim
+from rayflow.pipeline.checks.capacity import describe_search
 from rayflow.pipeline.checks.models import unseen_models
 from rayflow.pipeline.checks.spend import print_planned_calls
 from rayflow.pipeline.placement import place
@@ -54,6 +55,8 @@ def print_plan(
     console.print(table)
     if any(len(step) > 1 for step in shown):
         console.print("Stages in one bracket run concurrently, shard by shard.")
+    if (only is None or "train" in only) and (search := describe_search(plan)):
+        console.print(search, soft_wrap=True, highlight=False)
     print_planned_calls(plan, console, only, redo)
 
 

@@ -61,7 +61,7 @@ def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[
     if isinstance(plan.config, RunConfig):
         _check_run(plan.config, plan.method)
         check_sources(plan, looked)
-        looked = check_rewards(plan, filter(None, [plan.config.reward]), looked, redo)
+        looked = check_rewards(plan, plan.config.rewards, looked, redo)
     elif isinstance(plan.config, EvaluateConfig):
         _check_evaluation(plan)
         looked = check_rewards(plan, plan.config.rewards.values(), looked, redo)
@@ -94,6 +94,7 @@ def _check_run(config: RunConfig, method: Method) -> None:
         *(source.model for source in config.sample.sources),
         config.reference.model,
         config.evaluate.baseline_model,
+        config.evaluate.drift.model if config.evaluate.drift else None,
     )
     for model in set(filter(None, others)):
         check_model_folder(resolve_model(model))
@@ -101,5 +102,7 @@ def _check_run(config: RunConfig, method: Method) -> None:
     is_compared = config.prompts.evaluation is not None or config.train.choose is not None
     if config.reward is not None and is_compared:
         check_compares(build("reward", config.reward), "reward")
+    for name, options in config.evaluate.rewards.items():
+        check_compares(build("reward", options), f"evaluate.rewards.{name}")
     check_method(config, method)
     check_data(config, method)

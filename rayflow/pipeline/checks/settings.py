@@ -40,10 +40,12 @@ def unread_settings(config: RunConfig) -> list[str]:
             "prompts.validation is used only by train.choose: set it too, or remove prompts.validation."
         )
     if config.prompts.evaluation is None:
-        is_read = config.train.choose is not None  # its baseline is sampled on that engine
-        told += _of_evaluation(
-            config.evaluate.model_copy(update={"engine": None}) if is_read else config.evaluate
-        )
+        read = {"engine", "rewards"} if config.train.choose else set()
+        read |= {"temperature"} if config.train.searches else set()
+        read |= {"engine", "drift"} if config.train.stay_close or config.train.searches else set()
+        read |= {"drift"} if config.evaluate.drift is None else set()  # as every earlier run has it
+        usual = EvaluationOptions()
+        told += _of_evaluation(config.evaluate.model_copy(update={name: dict(usual)[name] for name in read}))
     loss = config.train.loss
     if config.reference != ReferenceOptions() and not method.needs.reference:
         told.append(
@@ -65,6 +67,8 @@ def _of_evaluation(evaluate: EvaluationOptions) -> list[str]:
             "evaluate."
         )
         return [] if evaluate == usual else [nothing]
+    if evaluate.rewards:
+        return ["evaluate.rewards apply to prompts.evaluation, not to benchmarks: set it, or remove them."]
     if (evaluate.baseline, evaluate.num_samples, evaluate.temperature) == (
         usual.baseline,
         usual.num_samples,

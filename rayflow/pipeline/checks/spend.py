@@ -23,7 +23,7 @@ from rayflow.endpoints.options import check_prices, endpoints_in
 from rayflow.endpoints.usage import Usage, money
 from rayflow.errors import DataError, RewardError
 from rayflow.pipeline.accounts import spent_so_far
-from rayflow.pipeline.checks.capacity import num_rows
+from rayflow.pipeline.checks.capacity import num_rows, rows_after_set_aside
 from rayflow.pipeline.checks.data import surveyed
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage, read_rows
@@ -67,6 +67,7 @@ def planned_calls(
         if not asks or source is None:
             continue
         prompts, size = _prompts(plan, source, source.name in redo)
+        size = size and rows_after_set_aside(plan, stage, size)
         writes_rubrics = reward is not None and source.name not in with_rubrics
         with_rubrics |= {source.name} if writes_rubrics else set()
         calls = (
@@ -162,9 +163,10 @@ def print_planned_calls(
     print_calls(found, console)
     if not all(each.is_counted for each in found):
         _say(console, f"* For each {_UNKNOWN_PROMPTS:,} prompts: the source is too large to count here.")
-    if isinstance(config, RunConfig) and config.train.choose and any(endpoints_in(config.reward)):
+    if isinstance(config, RunConfig) and config.train.choose and any(endpoints_in(config.rewards[0])):
         _say(
-            console, "train.choose adds the reward's requests for the validation prompts at each checkpoint."
+            console,
+            "train.choose adds the reward's requests for the validation prompts at each checkpoint or candidate.",
         )
     if config.budget is not None:
         _compare_with_budget(config, [each.calls for each in found if each.calls.endpoint], console)

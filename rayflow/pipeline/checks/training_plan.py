@@ -47,9 +47,9 @@ def expected_options(
 
 def validation_bytes(config: RunConfig, size: ModelSize, gpus: int) -> float:
     """What `train.choose` takes on each of a node's training GPUs, which together hold the policy and the reward."""
-    if config.train.choose is None:
+    if not config.train.validates_checkpoints:
         return 0.0
-    return bytes_over(gpus, size.loaded(config.train.precision) + reward_bytes(config.reward)) / gpus
+    return bytes_over(gpus, size.loaded(config.train.precision) + reward_bytes(config.rewards[0])) / gpus
 
 
 def describe_training(given: TrainOptions, expected: TrainOptions, gpu: Gpu | None) -> str:

@@ -17,7 +17,7 @@ from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.method import Method
-from rayflow.pipeline.stages.base import Stage
+from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.benchmark import (
     BenchmarkPromptStage,
     BenchmarkScoreStage,
@@ -28,7 +28,6 @@ from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.sources.layouts.task_range import TaskRange
 from rayflow.storage.paths import Place
 
-Step = tuple[Stage, ...]
 SIDES = ("baseline", "policy")
 
 

@@ -23,7 +23,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import steps_of
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.run_dir import config_of, job_of, last_round, stored_config
-from rayflow.pipeline.stages.base import Stage
+from rayflow.pipeline.stages.base import Step
 from rayflow.pipeline.stages.benchmark import TrainingData
 from rayflow.pipeline.stages.encode import EncodeStage, GivenStage
 from rayflow.pipeline.stages.evaluate import CompareStage, EvaluateStage
@@ -36,7 +36,6 @@ from rayflow.pipeline.stages.side_by_side import SideBySideStage
 from rayflow.rewards.base import reward_needs
 from rayflow.storage.paths import Place, as_place
 
-Step = tuple[Stage, ...]
 PROMPTS = "prompts"
 
 
@@ -313,8 +312,9 @@ def evaluation_of_run(folder: Place) -> dict[str, Any]:
         "compute": stored["compute"],
     }
     if stored["reward"] is not None:
-        settings["rewards"] = {"proxy": stored["reward"]}
-    if run.budget is not None and any(endpoints_in(run.reward)):  # the evaluation pays the same judge
+        second = stored["evaluate"]["rewards"]
+        settings["rewards"] = second | {"proxy": stored["reward"]} | second
+    if run.budget is not None and any(endpoints_in(run.rewards)):  # the evaluation pays the same judge
         settings["budget"] = stored["budget"]
     if stored["evaluate"]["benchmarks"]:
         settings["benchmarks"] = stored["evaluate"]["benchmarks"]

@@ -8,16 +8,20 @@ configuration says so.
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
+from typing import Any
 
 from rayflow.config import RunConfig
+from rayflow.core.options import KindOptions, build
 from rayflow.engines.base import SamplingOptions
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import benchmark_steps, training_source
+from rayflow.pipeline.plans.drift import STAY_STAGES, drift_start, policy_steps, start_steps
 from rayflow.pipeline.plans.samplers import sampling_seed_of, training_samplers
-from rayflow.pipeline.stages.base import Stage
+from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.beta import BetaStage
 from rayflow.pipeline.stages.encode import EncodeStage, EncodeTargetStage
 from rayflow.pipeline.stages.evaluate import CompareStage, EvaluateStage
@@ -27,9 +31,12 @@ from rayflow.pipeline.stages.reference import ReferenceStage
 from rayflow.pipeline.stages.resample import ResampleStage, RescoreStage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import GivenScoreStage, ScoreStage
+from rayflow.pipeline.stages.search import SearchStage
 from rayflow.pipeline.stages.select import JudgedSelectStage, RangeStage, SelectStage
+from rayflow.pipeline.stages.set_aside import SetAsideStage
 from rayflow.pipeline.stages.train import TrainStage
-from rayflow.pipeline.stages.validation import Validation
+from rayflow.pipeline.stages.validation import Validation, validation_sampling
+from rayflow.rewards.base import reward_needs
 from rayflow.storage.paths import Place
 
 
@@ -58,27 +65,63 @@ def build_run_plan(config: RunConfig) -> Plan:
         *groups,
         *(("reference",) if wanted.reference else ()),
     )
-    validation = None
-    if config.train.choose is not None:
-        steps += (added := _validation(config, method))
-        validation = Validation.of(config, tuple(stage.name for step in added for stage in step))
-    train = TrainStage(
-        name="train",
-        groups=inputs,
-        model=model,
-        options=config.train,
-        seed=config.seed,
-        pool=config.compute.train,
-        max_restarts=config.compute.max_restarts,
-        validation=validation,
-    )
-    steps.append((train,))
-    if config.prompts.evaluation is not None or config.evaluate.benchmarks:
+    steps += _training(config, inputs)
+    if config.prompts.evaluation is not None or config.evaluate.benchmarks or config.measures_drift:
         trained = Plan(config, tuple(steps)).artifacts["train"].folder / "model"
         if config.prompts.evaluation is not None:
-            steps += _evaluation(config, trained, method)
+            steps += _evaluation(config, trained)
         steps += benchmark_steps(config, trained)
+        if config.measures_drift:
+            steps += [] if config.train.searches else start_steps(config)
+            steps += policy_steps(config, str(trained), ("train",))
     return Plan(config, tuple(steps), method)
+
+
+def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
+    """The train stage, after the stages that its choice of a model and `stay_close` read."""
+    model, options = resolve_model(config.model), config.train
+    steps = [] if options.choose is None else _validation(config)
+    validated = tuple(stage.name for step in steps for stage in step)
+    steps += start_steps(config, for_training=True) if options.stay_close else []
+    common: dict[str, Any] = {
+        "name": "train",
+        "groups": groups,
+        "model": model,
+        "options": options,
+        "seed": config.seed,
+        "pool": config.compute.train,
+        "max_restarts": config.compute.max_restarts,
+        "validation": Validation.of(config, validated) if validated else None,
+        "ordinary": STAY_STAGES[1:] if options.stay_close else (),
+    }
+    if not options.searches:
+        return [*steps, (TrainStage(**common),)]
+    baselines = {resolve_model(config.evaluate.baseline_model or model)}
+    if config.measures_drift:
+        steps += start_steps(config)
+        baselines.add(drift_start(config))
+    search = SearchStage(
+        **common,
+        measuring=partial(_candidate_steps, config, validated),
+        rewards=config.rewards,
+        set_aside="valid-prompts" if config.prompts.validation is None else None,
+        start_is_baseline=baselines == {model},
+    )
+    return [*steps, (search,)]
+
+
+def _candidate_steps(config: RunConfig, baseline: tuple[str, ...], model: str) -> list[Step]:
+    """A candidate's responses to the validation prompts, its drift, and its win rate."""
+    prompts, reward = baseline[0], config.rewards[0]
+    answer = sample_stage(
+        config, "valid-sample-policy", (prompts,), model, validation_sampling(config), "policy"
+    )
+    answer.model_is_input = True
+    policy = _scored(config, reward, answer, "valid-score-policy", prompts)
+    *compare, verdict = _verdict(
+        config, reward, "valid-verdict", "valid-compare", baseline, _names(prompts, policy)
+    )
+    return [policy, *compare, *(policy_steps(config, model) if config.measures_drift else ()), verdict]
 
 
 def _reference(config: RunConfig, method: Method) -> ReferenceStage:
@@ -139,7 +182,7 @@ def _given(config: RunConfig, model: str, method: Method) -> list[tuple[Stage, .
 
 
 def _baseline(
-    config: RunConfig, method: Method, part: str, side: str, sampling: SamplingOptions
+    config: RunConfig, reward: KindOptions, part: str, side: str, sampling: SamplingOptions
 ) -> tuple[Stage, ...]:
     """What a trained policy is compared with on the prompts of `part`: answered, and scored."""
     prompts = f"{part}-prompts"
@@ -157,55 +200,86 @@ def _baseline(
         )
     else:
         answer = sample_stage(config, f"{part}-sample-sft", (prompts,), model, sampling, "baseline")
-    return _scored(config, method, answer, f"{part}-score-{side}", prompts)
+    return _scored(config, reward, answer, f"{part}-score-{side}", prompts)
 
 
-def _validation(config: RunConfig, method: Method) -> list[tuple[Stage, ...]]:
+def _validation(config: RunConfig) -> list[Step]:
     """The baseline's answers to the validation prompts, scored where they are compared by their scores."""
-    assert config.prompts.validation is not None and config.train.choose is not None
-    prompts = PromptStage(
-        name="valid-prompts", source=config.prompts.validation, shard_size=config.compute.shard_size
-    )
-    choose = config.train.choose
-    return [
-        (prompts,),
-        _baseline(config, method, "valid", choose.baseline, config.sample.drawing(choose.num_samples)),
-    ]
+    assert config.train.choose is not None
+    source, size = config.prompts.validation, config.compute.shard_size
+    prompts: Stage = SetAsideStage(name="valid-prompts", inputs=("prompts",), shard_size=size)
+    if source is not None:
+        prompts = PromptStage(name="valid-prompts", source=source, shard_size=size)
+    side = config.train.choose.baseline
+    return [(prompts,), _baseline(config, config.rewards[0], "valid", side, validation_sampling(config))]
 
 
-def _evaluation(config: RunConfig, trained: Place, method: Method) -> list[tuple[Stage, ...]]:
-    """The trained policy and what it is compared with, each answered and scored, then the verdicts."""
-    assert config.prompts.evaluation is not None
-    prompts, sampling = "eval-prompts", config.evaluate.sampling(config.sample)
+def _evaluation(config: RunConfig, trained: Place) -> list[Step]:
+    """The trained policy and what it is compared with, each answered and scored, then each reward's verdicts."""
+    assert config.prompts.evaluation is not None and config.reward is not None
+    prompts, sampling, reward = "eval-prompts", config.evaluate.sampling(config.sample), config.reward
     held_out = PromptStage(
         name=prompts, source=config.prompts.evaluation, shard_size=config.compute.shard_size
     )
-    baseline = _baseline(config, method, "eval", config.evaluate.baseline, sampling)
+    baseline = _baseline(config, reward, "eval", config.evaluate.baseline, sampling)
     answer = sample_stage(config, "eval-sample-policy", (prompts, "train"), str(trained), sampling, "policy")
-    policy = _scored(config, method, answer, "eval-score-policy", prompts)
+    policy = _scored(config, reward, answer, "eval-score-policy", prompts)
+    *compare, verdict = _verdict(
+        config, reward, "evaluate", "eval-compare", _names(prompts, baseline), _names(prompts, policy)
+    )
+    steps = [(held_out,), baseline, sum(compare, policy), verdict]
+    for name, second in config.evaluate.rewards.items():
+        sides = [
+            _scored(config, second, stage, f"{side}-score-{name}", prompts)
+            for side, stage in (("baseline", baseline[0]), ("policy", answer))
+        ]
+        steps += [side[1:] for side in sides if side[1:]]
+        steps += _verdict(
+            config, second, f"verdict-{name}", f"compare-{name}", *(_names(prompts, s) for s in sides)
+        )
+    return steps
+
+
+def _names(prompts: str, side: Step) -> tuple[str, ...]:
+    return prompts, *(stage.name for stage in side)
+
+
+def _verdict(
+    config: RunConfig,
+    reward: KindOptions,
+    name: str,
+    compare_name: str,
+    baseline: tuple[str, ...],
+    policy: tuple[str, ...],
+) -> list[Step]:
+    """The win rate, after a pairwise reward's comparisons. Each side is its prompts, responses and scores."""
+    compared = compare_name if _is_pairwise(reward) else None
     verdict = EvaluateStage(
-        name="evaluate",
-        policy=(prompts, *(stage.name for stage in policy)),
-        baseline=(prompts, *(stage.name for stage in baseline)),
+        name=name,
+        policy=policy,
+        baseline=baseline,
         options=config.evaluate,
         seed=config.seed,
-        compared="eval-compare" if method.is_ranked else None,
+        compared=compared,
     )
-    if method.is_ranked:
-        read = (prompts, baseline[0].name, answer.name)
-        policy += (
-            CompareStage(
-                name="eval-compare", inputs=read, reward_options=config.reward, pool=config.compute.label
-            ),
-        )
-    return [(held_out,), baseline, policy, (verdict,)]
+    if compared is None:
+        return [(verdict,)]
+    read = (*baseline, policy[1])
+    return [
+        (CompareStage(name=compared, inputs=read, reward_options=reward, pool=config.compute.label),),
+        (verdict,),
+    ]
 
 
-def _scored(config: RunConfig, method: Method, answer: Stage, name: str, prompts: str) -> tuple[Stage, ...]:
+def _is_pairwise(reward: KindOptions) -> bool:
+    return reward_needs(build("reward", reward)).pairwise
+
+
+def _scored(config: RunConfig, reward: KindOptions, answer: Stage, name: str, prompts: str) -> Step:
     """Answers with their scores; without, if two sides are to be compared by a pairwise reward."""
-    if method.is_ranked:
+    if _is_pairwise(reward):
         return (answer,)
-    return (answer, score_stage(config, name, (prompts, answer.name), compared=True))
+    return (answer, score_stage(config, name, (prompts, answer.name), reward))
 
 
 def _sampled(config: RunConfig, method: Method) -> list[tuple[Stage, ...]]:
@@ -366,16 +440,18 @@ def _pair(config: RunConfig, method: Method) -> PairStage:
     )
 
 
-def score_stage(config: RunConfig, name: str, inputs: tuple[str, ...], compared: bool = False) -> ScoreStage:
-    """A stage that scores with the run's reward; `compared` as of `ScoreStage`."""
+def score_stage(
+    config: RunConfig, name: str, inputs: tuple[str, ...], compared_by: KindOptions | None = None
+) -> ScoreStage:
+    """A stage that scores candidates with the run's reward, or one side of a comparison with `compared_by`."""
     assert config.reward is not None
     pool = config.compute.score
     return ScoreStage(
         name=name,
         inputs=inputs,
-        reward_options=config.reward,
+        reward_options=compared_by or config.reward,
         pool=pool,
-        compared=compared,
+        compared=compared_by is not None,
         tokenizer_model=config.model,
     )
 

@@ -36,6 +36,7 @@ from rayflow.runtime.waiting import cancellable
 from rayflow.sources.base import UNANSWERED
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.bucket.path import Bucket
+from rayflow.storage.paths import Place
 from rayflow.training.options import TrainOptions
 
 
@@ -74,6 +75,11 @@ class Stage(ABC):
         return 0 if self.pool is None else self.pool.num_gpus
 
     @property
+    def inner_steps(self) -> Sequence[Step]:
+        """Steps like those that it gives to `StageContext.run_steps`, which need workers too."""
+        return ()
+
+    @property
     def only_waits(self) -> bool:
         """Whether it asks an endpoint and holds no model. Its worker needs little CPU, but needs it promptly."""
         settings = [vars(self)[each.name] for each in fields(self) if each.name in vars(self)]
@@ -93,6 +99,10 @@ class Stage(ABC):
     def planned_calls(self, prompt: Prompt) -> Sequence[Calls]:
         """Its requests to endpoints and judges for one prompt, apart from those of its reward; for the dry run."""
         return ()
+
+
+Step = tuple[Stage, ...]
+"""Stages that run as one stream, or one stage."""
 
 
 @dataclass(frozen=True)
@@ -214,6 +224,8 @@ class StageContext:
         runner: where heavy work goes.
         console: for the person who waits.
         on_step: told of every optimizer step's metrics.
+        run_steps: runs or resumes further steps in a directory inside the stage's. Returns their artifacts, with
+            those of the stages that they read.
     """
 
     artifact: Artifact
@@ -222,6 +234,7 @@ class StageContext:
     runner: Any
     console: Console
     on_step: Callable[[dict[str, float]], None] = lambda metrics: None  # noqa: E731
+    run_steps: Callable[[Sequence[Step], Place], dict[str, Artifact]] = lambda steps, folder: {}  # noqa: E731
 
 
 @dataclass(frozen=True)

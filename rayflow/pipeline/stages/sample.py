@@ -48,6 +48,7 @@ from rayflow.pipeline.reencoding import (
 from rayflow.pipeline.stages.base import CheckContext, Resources, ShardStage, failure_of
 from rayflow.runtime.activity import counted_row
 from rayflow.runtime.native_libs import lacking
+from rayflow.sources.read import UNFIT
 
 _BUNDLE_SEQUENCES = 512
 """With the default `in_flight` of 3, two bundles fill a GPU's batch while the third waits for its longest response."""
@@ -82,6 +83,8 @@ class SampleStage(ShardStage):
         logprobs: share of the prompts of whose candidates somebody reads the sampler's log-probabilities. An engine for
             which they cost something may leave out the others', which are NaN then. No response depends on it.
         origin: None where the model's responses are its own candidates, or are evaluated.
+        bundled: the prompts came with rayflow. They are chats if the model has a template, and one that does not fit
+            the model is dropped.
     """
 
     model: str
@@ -94,6 +97,7 @@ class SampleStage(ShardStage):
     logprobs: float = 1.0
     chat: ChatOptions = AS_GIVEN
     origin: Origin | None = None
+    bundled: bool = False
 
     reads: ClassVar[type[Row]] = Prompt
 
@@ -242,7 +246,12 @@ class SampleStage(ShardStage):
         return await counted_row(self._one(row))
 
     async def _one(self, row: Prompt) -> Candidates | Failure:
-        return await self._draw(row)
+        if not self.bundled:
+            return await self._draw(row)
+        if getattr(self._engine.tokenizer, "chat_template", None):
+            row = replace(row, prompt=None, messages=({"role": "user", "content": row.question},))
+        outcome = await self._draw(row)
+        return replace(outcome, reason=UNFIT) if isinstance(outcome, Failure) else outcome
 
     async def _draw(self, row: Prompt, *number: int, count: int | None = None) -> Candidates | Failure:
         """n candidates, or `count`; `number` says which draw for this prompt it is, if not the first."""

@@ -12,10 +12,12 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
 
 from rayflow.core.formatting import verbatim
 from rayflow.core.options import build
-from rayflow.core.rows import EncodedTarget, Endings, Row, Scores, never_answered
+from rayflow.core.rows import EncodedTarget, Endings, Row, Scores, StartResponse, never_answered
 from rayflow.core.schema import view
 from rayflow.errors import DataError, StageError
 from rayflow.losses.base import Needs, needs
@@ -23,17 +25,26 @@ from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import read_config
 from rayflow.pipeline.checks.models import check_training, check_whole
 from rayflow.pipeline.progress.monitor import StepProgress
-from rayflow.pipeline.stages.base import CheckContext, Resources, StageContext, WholeStage, read_rows
+from rayflow.pipeline.stages.base import (
+    CheckContext,
+    Resources,
+    StageContext,
+    WholeStage,
+    read_rows,
+    read_table,
+)
 from rayflow.pipeline.stages.pair import NO_PAIRS
 from rayflow.pipeline.stages.reference import PairedTokens, places_in_pairs
 from rayflow.pipeline.stages.validation import Validation
 from rayflow.storage.artifact import Artifact, each_shard
+from rayflow.storage.files import replacing
 from rayflow.storage.paths import Place
 from rayflow.training.metrics import PEAK_RSS
 from rayflow.training.options import Objective, TrainOptions
 
 if TYPE_CHECKING:
     from rayflow.training.dataset import TrainingGroup
+    from rayflow.training.job import TrainJob
 
 
 _NOTHING_TO_TRAIN_ON = {
@@ -51,6 +62,7 @@ class TrainStage(WholeStage):
         groups: the stages that together hold the columns of a group.
         validation: by what the checkpoint is chosen; None keeps the last one.
         objective: what the model puts out for a response.
+        ordinary: the stages that hold `StartResponse` rows, for `stay_close`.
     """
 
     groups: tuple[str, ...]
@@ -60,12 +72,13 @@ class TrainStage(WholeStage):
     max_restarts: int
     validation: Validation | None = None
     objective: Objective = "policy"
+    ordinary: tuple[str, ...] = ()
 
     orders: ClassVar[int] = 1
     """Groups that are one item, shown in another order (see `TrainJob.orders`)."""
 
     def __post_init__(self) -> None:
-        self.inputs = (*self.groups, *(self.validation.inputs if self.validation else ()))
+        self.inputs = (*self.groups, *(self.validation.inputs if self.validation else ()), *self.ordinary)
 
     @property
     def models(self) -> tuple[str, ...]:
@@ -104,9 +117,13 @@ class TrainStage(WholeStage):
             StageError: there is nothing for the loss to train on.
             DataError: the loss reads rewards that the data does not have.
         """
+        job, num_steps, sizes = self._prepare(context)
+        return sizes | self._train(context, job, num_steps)
+
+    def _prepare(self, context: StageContext) -> tuple[TrainJob, int, dict[str, Any]]:
+        """Write what the workers read. Returns the job, its steps, and what the manifest keeps of its data."""
         from rayflow.training.dataset import GroupFile
         from rayflow.training.job import TrainJob
-        from rayflow.training.out_of_memory import train_within_memory
         from rayflow.training.steps import units_of
 
         context.artifact.begin(context.identity, num_shards=0)
@@ -119,7 +136,7 @@ class TrainStage(WholeStage):
         if not units.sum():
             raise StageError(_NOTHING_TO_TRAIN_ON[loss.unit])
         judge = None
-        if self.validation is not None:
+        if self.validation is not None and self.options.validates_checkpoints:
             rows = [context.artifacts[name] for name in self.validation.inputs]
             judge = self.validation.judge(rows, folder, self.seed, self.options.precision)
         if unshared := self.why_unshared():
@@ -127,8 +144,31 @@ class TrainStage(WholeStage):
         job = TrainJob(
             self.options, self.model, groups, folder, self.seed, judge, self.objective, self.orders
         )
+        if self.ordinary:
+            job = replace(job, ordinary_path=self._write_ordinary(context))
         per_epoch = math.ceil(np.count_nonzero(units) / self.orders / self.options.batch_size)
-        total = per_epoch * self.options.num_epochs
+        sizes = {
+            "num_groups": len(lengths.prompt) // self.orders,
+            "num_trained": int(np.count_nonzero(units)) // self.orders,
+            "num_pairs": int(lengths.num_pairs.sum()),
+            "unshared": unshared,
+        }
+        return job, per_epoch * self.options.num_epochs, sizes
+
+    def _write_ordinary(self, context: StageContext) -> Place:
+        sources = [context.artifacts[name] for name in self.ordinary]
+        table = pa.concat_tables(read_table(sources, index, StartResponse) for index in each_shard(sources))
+        if not len(table):
+            raise DataError(
+                "train.stay_close has no ordinary prompt that fits the model: set evaluate.drift.prompts."
+            )
+        with replacing(path := context.artifact.folder / "ordinary.parquet") as pending:
+            pq.write_table(table, pending)
+        return path
+
+    def _train(self, context: StageContext, job: TrainJob, total: int) -> dict[str, Any]:
+        from rayflow.training.out_of_memory import train_within_memory
+
         with StepProgress(context.console, total, context.artifact, job.time_left_path) as progress:
 
             def on_step(metrics: dict[str, float]) -> None:
@@ -142,15 +182,11 @@ class TrainStage(WholeStage):
                 lambda line: context.console.print(verbatim(line), soft_wrap=True, highlight=False),
             )
         return {
-            "num_groups": len(lengths.prompt) // self.orders,
-            "num_trained": int(np.count_nonzero(units)) // self.orders,
-            "num_pairs": int(lengths.num_pairs.sum()),
             "num_steps": len(history),
             "last": history[-1] if history else {},
             "peak_memory_bytes": max(
                 (int(line[PEAK_RSS]) for line in history if PEAK_RSS in line), default=None
             ),
-            "unshared": unshared,
         }
 
     def _write_groups(self, path: Place, context: StageContext, wanted: Needs) -> None:
@@ -161,8 +197,10 @@ class TrainStage(WholeStage):
             return
         if path.exists():
             context.console.print(f"[yellow]{verbatim(path)} is corrupt:[/] it is rewritten.", soft_wrap=True)
-        sources = [context.artifacts[name] for name in self.groups]
-        write_groups(path, self.training_groups(sources, wanted))
+        write_groups(path, self._groups(context, wanted))
+
+    def _groups(self, context: StageContext, wanted: Needs) -> Iterator[TrainingGroup]:
+        return self.training_groups([context.artifacts[name] for name in self.groups], wanted)
 
     def why_unshared(self) -> str | None:
         """Why the model cannot read a prompt once for all its responses; None if it can, or is not to."""

@@ -182,8 +182,9 @@ class Validation:
     def of(cls, config: RunConfig, inputs: tuple[str, ...]) -> Validation:
         """The validation that a configuration asks for."""
         assert config.reward is not None and config.train.choose is not None
-        sampling = config.sample.drawing(config.train.choose.num_samples)
-        return cls(inputs, config.reward, sampling, config.max_failed_fraction, config.chat)
+        return cls(
+            inputs, config.rewards[0], validation_sampling(config), config.max_failed_fraction, config.chat
+        )
 
     @property
     def rankers(self) -> tuple[str, ...] | None:
@@ -210,6 +211,14 @@ class Validation:
             reward_bytes(self.reward),
             scope.account if (scope := current_scope()) else None,
         )
+
+
+def validation_sampling(config: RunConfig) -> SamplingOptions:
+    """A search decodes as the evaluation will."""
+    assert config.train.choose is not None
+    if config.train.searches:
+        return config.evaluate.sampling(config.sample, config.train.choose.num_samples)
+    return config.sample.drawing(config.train.choose.num_samples)
 
 
 def free_gpu_bytes() -> list[int]:

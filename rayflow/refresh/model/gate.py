@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
 from typing import Any
@@ -11,14 +10,14 @@ from rayflow.config import RunConfig
 from rayflow.config.refresh import PromoteOptions
 from rayflow.core.formatting import count, percent
 from rayflow.core.options import build
-from rayflow.errors import RewardError
 from rayflow.evaluation.collapse import MAX_PROMPTS
+from rayflow.evaluation.limits import guard_rates, reward_parts
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.history import BenchmarkChange, ModelResult
 from rayflow.refresh.model.serving import relative_path
 from rayflow.report.win_rate import answered
-from rayflow.rewards.base import RewardNeeds, guard_faults, reward_needs
+from rayflow.rewards.base import reward_needs
 from rayflow.storage.files import numbers, read_json, write_json
 from rayflow.storage.versions import Format
 
@@ -67,7 +66,9 @@ def judge_model(run: RunConfig, version: int, path: str, options: PromoteOptions
         options: the bars for a promotion. Without any, the verdict only says whether the model is clearly worse.
     """
     summary = read_json(run.root / "summary.json")
-    evaluation = summary.get("evaluation") or {}
+    opinions = summary.get("second_opinions") or {}
+    # The first second opinion takes the training reward's place in every check of the win rate.
+    evaluation = (summary.get("evaluation") or {}) | next(iter(opinions.values()), {})
     benchmarks = {name: each for name, each in (summary.get("benchmarks") or {}).items() if each}
     if options is None:
         reasons = tuple(_clear_losses(evaluation, benchmarks))
@@ -78,6 +79,7 @@ def judge_model(run: RunConfig, version: int, path: str, options: PromoteOptions
             *failed_checks(options, evaluation, benchmarks, summary.get("collapse")),
             *_risen_guards(run, options.max_guard_rise),
         )
+    reasons += tuple(_choice_faults(run, summary.get("choice") or {}, opinions))
     return ModelResult(
         version=version,
         status=("worse" if reasons else "trained")
@@ -96,6 +98,19 @@ def judge_model(run: RunConfig, version: int, path: str, options: PromoteOptions
         reasons=reasons,
         report=str(run.root / "report.html"),
     )
+
+
+def _choice_faults(run: RunConfig, choice: dict[str, Any], opinions: dict[str, Any]) -> Iterator[str]:
+    """What the further second opinions and the limits of a search say against the model."""
+    for name, each in list(opinions.items())[1:]:
+        if each["excludes_half"] and each["win_rate"] < 0.5:
+            yield f"By the second opinion '{name}' the new model wins only {_win_rate(each)}."
+    if run.train.searches and choice and choice["learning_rate"] is None:
+        yield f"No better model was found. {choice['cause']}"
+    elif run.train.searches:
+        yield from (
+            f"The new model breaks {name}: {text}." for name, text in choice.get("broken", {}).items()
+        )
 
 
 def _missing_results(
@@ -148,42 +163,19 @@ def _clear_losses(evaluation: dict[str, Any], benchmarks: dict[str, dict[str, An
 
 def _risen_guards(run: RunConfig, limit: float | None) -> Iterator[str]:
     """Counted from the responses: a stored reason names a guard only where the verifier had no complaint."""
-    guarded = list(_with_guards(build("reward", run.reward))) if limit is not None and run.reward else []
+    parts = reward_parts(build("reward", run.reward)) if limit is not None and run.reward else ()
+    guarded = [needs for needs in map(reward_needs, parts) if needs.guards is not None]
     if limit is None or not guarded:
         return
     pairs = answered(build_run_plan(run))
     pairs = pairs[:: -(-len(pairs) // MAX_PROMPTS)]
-    after, before = (_guard_rates(guarded, side) for side in zip(*pairs, strict=True))
+    after, before = (guard_rates(guarded, side) for side in zip(*pairs, strict=True))
     for name, rate in sorted(after.items()):
         if rate - before.get(name, 0.0) > limit + _ROUNDING:
             yield (
                 f"{percent(rate)} of the new model's responses fail '{name}', and {percent(before.get(name, 0.0))} of "
                 f"those of the model in service; that may rise by {100 * limit:.1f} points at most."
             )
-
-
-def _with_guards(reward: Any) -> Iterator[RewardNeeds]:
-    needs = reward_needs(reward)
-    if needs.guards is not None:
-        yield needs
-    for member in needs.members:
-        yield from _with_guards(member)
-
-
-def _guard_rates(guarded: list[RewardNeeds], rows: tuple[Any, ...]) -> dict[str, float]:
-    """The fraction of these rows' responses that fail each guard."""
-    failed: Counter[str] = Counter()
-    for row in rows:
-        faults = set()
-        for needs in guarded:
-            try:
-                found = guard_faults(needs, row, row.responses)
-            except RewardError:  # a row of another task, without this member's columns
-                continue
-            faults |= {(place, name) for place, names in enumerate(found) for name in names}
-        failed.update(name for _, name in faults)
-    total = sum(len(row.responses) for row in rows)
-    return {name: number / total for name, number in failed.items()}
 
 
 def _win_rate(evaluation: dict[str, Any]) -> str:

@@ -11,7 +11,7 @@ from rayflow.config import RunConfig
 from rayflow.config.load import as_settings
 from rayflow.config.refresh import RefreshConfig
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.rounds import round_config
+from rayflow.pipeline.rounds import round_config, starting_at
 from rayflow.pipeline.user_code.changes import CurrentCode
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.retention import remove_groups, training_run
@@ -19,6 +19,7 @@ from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.export import export
 from rayflow.refresh.table.recipe import internal_chat
 from rayflow.report.data_set import CARD
+from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, delete_remains
 
 
@@ -39,8 +40,10 @@ class Training:
         self._folder, self._version, self._redoes = folder, version, in_service is not None
         if in_service is not None and config.refresh.promote is not None:
             start = in_service if config.refresh.promote.start_from == "service" else config.model
-            evaluate = config.evaluate.model_copy(update={"baseline_model": in_service})
+            evaluate = config.evaluate.against(in_service, config.model)
             config = config.model_copy(update={"model": start, "evaluate": evaluate})
+        if config.train.learning_rate == "auto":
+            config = starting_at(config, _last_winner(folder, version))
         self.config = train_config(config, folder, version)
         # By the plan: another one, say without `train.choose`, may have numbered its training otherwise.
         self._artifacts = build_run_plan(self.config).artifacts
@@ -75,6 +78,13 @@ class Training:
         remove_groups(self._folder, self._version)
 
 
+def _last_winner(folder: RefreshFolder, version: int) -> float | None:
+    """The learning rate of the latest earlier night that has kept a trained model."""
+    summaries = (training_run(folder, earlier) / "summary.json" for earlier in range(version - 1, -1, -1))
+    choices = (read_json(path).get("choice") or {} for path in summaries if path.exists())
+    return next(filter(None, (choice.get("learning_rate") for choice in choices)), None)
+
+
 def train_config(config: RefreshConfig, folder: RefreshFolder, version: int) -> RunConfig:
     """The run that trains on a version: the refresh's own loss, reference and evaluation, the table's responses."""
     # "score: always" is any refresh's, whatever its file says; a run on given responses samples nothing to score.
@@ -96,7 +106,7 @@ def train_config(config: RefreshConfig, folder: RefreshFolder, version: int) -> 
 def _leave_out_sampling(data: dict[str, Any], config: RefreshConfig) -> None:
     """What has drawn the table's responses draws none here; how the policies answer held-out prompts stays."""
     data["compute"]["sources"] = {}
-    if data["prompts"]["evaluation"] is None and data["train"]["choose"] is None:
+    if data["prompts"]["evaluation"] is None and config.train.choose is None and not config.train.stay_close:
         del data["sample"], data["compute"]["sample"]  # both, for the one may not fit the other's default
     else:
         data["sample"] |= {

@@ -20,9 +20,12 @@ $reward
 train:
   loss: $loss
   batch_size: 4                    # prompts per optimizer step
-  learning_rate: 3.0e-5
+  learning_rate: auto              # tries a few rates, and keeps the best model within the limits
 
-evaluate: {num_samples: 2}
+evaluate:
+  num_samples: 2
+  # A second opinion, which never trains. It then chooses the model, and decides whether it is better.
+  # rewards: {check: {kind: function, function: "checks:is_good"}}
 
 # Workers and hardware. These settings may change when a run is resumed. On a cluster, set address, num_workers and num_gpus.
 compute:

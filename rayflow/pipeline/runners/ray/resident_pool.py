@@ -24,7 +24,7 @@ from ray.util import placement_group, remove_placement_group
 from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 from rayflow.config import PoolOptions
-from rayflow.errors import BudgetError, EngineDeadError
+from rayflow.errors import BudgetError, DivergedError, EngineDeadError
 from rayflow.pipeline.runners.bundles import bundles
 from rayflow.pipeline.runners.ray.heartbeat import interval_for
 from rayflow.pipeline.runners.ray.resident_worker import ResidentWorker
@@ -270,7 +270,7 @@ class ResidentPool:
                     done, running = ray.wait(running)
                     ray.get(done)
             except ray.exceptions.RayError as error:
-                if isinstance(cause := _cause(error), (BudgetError, *REFUSALS)):
+                if isinstance(cause := _cause(error), (BudgetError, DivergedError, *REFUSALS)):
                     raise cause from error
                 raise WorkerLostError(_summary(cause)) from error
         return self._group is not None

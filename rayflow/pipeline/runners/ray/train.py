@@ -31,6 +31,7 @@ from rayflow.errors import (
     BudgetError,
     ConfigError,
     DataError,
+    DivergedError,
     MissingPackageError,
     ModelError,
     RayflowError,
@@ -249,7 +250,7 @@ def _worker(config: dict[str, Any]) -> None:
         train(job, backend, GrowingStore(store, *config["missing"]))
 
 
-_FINAL = (BudgetError, ConfigError, DataError, MissingPackageError, ModelError)
+_FINAL = (BudgetError, ConfigError, DataError, DivergedError, MissingPackageError, ModelError)
 """What no further try changes."""
 
 

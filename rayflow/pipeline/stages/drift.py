@@ -1,0 +1,111 @@
+"""Drift: the starting model's next-token distributions on ordinary prompts, and a trained model's KL from them.
+
+Row in: `Tokens`. Row out: `TopLogprobs`. Row in: `StartResponse`. Row out: `SummedKl`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar
+
+from rayflow.core.rows import Row, SampledResponses, StartResponse, SummedKl, TopLogprobs
+from rayflow.evaluation.drift import Drift, drift
+from rayflow.pipeline.stages.base import Resources, ShardStage, read_rows
+from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.pipeline.stages.reference import Tokens
+from rayflow.runtime.activity import counted_call
+from rayflow.storage.artifact import Artifact, each_shard
+from rayflow.training.options import Precision
+
+START_STAGES = PROMPTS, START_SAMPLE, START_LOGPROBS = "drift-prompts", "drift-sample-start", "drift-logprobs"
+POLICY_SAMPLE, POLICY_KL = "drift-sample-policy", "drift-kl"
+
+
+class BundledPromptStage(PromptStage):
+    """Ordinary prompts that come with rayflow, about which a user needs no preview or warning."""
+
+
+@dataclass(kw_only=True)
+class TopLogprobsStage(ShardStage):
+    """One forward pass of the starting model over each of its responses.
+
+    Attributes:
+        model_is_input: see `SampleStage`.
+    """
+
+    model: str
+    precision: Precision
+    model_is_input: bool = False
+
+    reads: ClassVar[type[Row]] = Tokens
+    writes: ClassVar[type[Row]] = TopLogprobs
+
+    @property
+    def models(self) -> tuple[str, ...]:  # type: ignore[override]
+        """The model, unless a stage of this run made it."""
+        return () if self.model_is_input else (self.model,)
+
+    def identity(self) -> dict[str, Any]:
+        """The precision."""
+        return {"precision": self.precision}
+
+    def resources(self) -> Resources:
+        """A forward pass."""
+        return Resources("forward", (self.model,), self.precision, alternative="set evaluate.drift=null")
+
+    def setup(self) -> None:
+        """Load the model."""
+        from rayflow.models.device_map import place
+        from rayflow.models.loading import load_model
+        from rayflow.training.scorers import ResponseScorer
+
+        model = load_model(self.model, self.precision)
+        self._scorer: Any = ResponseScorer(model).eval().requires_grad_(False)
+        self._device = place(model)
+
+    async def process(self, rows: Sequence[Any]) -> Sequence[Row]:
+        """Row by row: each has logits for the whole vocabulary."""
+        return [counted_call(self._one, row) for row in rows]
+
+    def _one(self, row: Any) -> Row:
+        from rayflow.training.kl import top_logprobs
+        from rayflow.training.pack import pack
+
+        batch = pack([(row.prompt_token_ids, row.token_ids)], shared=False).to(self._device)
+        token_ids, logprobs = top_logprobs(self._scorer.logits(batch))
+        return TopLogprobs(
+            prompt_id=row.prompt_id,
+            top_token_ids=token_ids.flatten().int().cpu().numpy(),
+            top_logprobs=logprobs.flatten().cpu().numpy(),
+        )
+
+    def close(self) -> None:
+        """Drop the model."""
+        self._scorer = None
+
+
+class KlStage(TopLogprobsStage):
+    """The same pass of a trained model."""
+
+    reads = StartResponse
+    writes = SummedKl
+
+    def _one(self, row: StartResponse) -> SummedKl:
+        from rayflow.training.kl import kl_batch
+
+        nats = float(self._scorer(kl_batch(row).to(self._device)))
+        return SummedKl(prompt_id=row.prompt_id, nats=max(0.0, nats))
+
+
+def drift_of(artifacts: Mapping[str, Artifact]) -> Drift | None:
+    """What these stages have measured; None without them, or until they are finished."""
+    if not all(name in artifacts and artifacts[name].committed for name in (POLICY_SAMPLE, POLICY_KL)):
+        return None
+
+    def rows(view: type[Row], *names: str) -> Iterator[Any]:
+        sources = [artifacts[name] for name in names]
+        return (row for index in each_shard(sources) for row in read_rows(sources, index, view))
+
+    start, policy = (list(rows(SampledResponses, PROMPTS, name)) for name in (START_SAMPLE, POLICY_SAMPLE))
+    return drift(start, policy, {row.prompt_id: row.nats for row in rows(SummedKl, POLICY_KL)})

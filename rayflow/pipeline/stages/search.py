@@ -1,0 +1,220 @@
+"""Train at several learning rates on the same groups, and keep the best candidate within the limits.
+
+    NN-train/
+      search.json             the candidates that are measured
+      search/3e-05/           one training: its checkpoints and metrics, and its model while that may still win
+      search/3e-05/x0.5/      one candidate: its average, and the stages that measure it
+      model/, metrics.jsonl   the winner's, as in any run
+
+The trainings follow each other on all training workers. The sampler's and the reward's pools measure the candidates.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import asdict, dataclass, replace
+from typing import TYPE_CHECKING, Any
+
+from rayflow.core.formatting import duration, percent, verbatim
+from rayflow.core.options import KindOptions, build
+from rayflow.core.rows import Row
+from rayflow.errors import DivergedError
+from rayflow.evaluation.limits import broken_limits
+from rayflow.models.resolve import CHECKSUMS, fetched
+from rayflow.pipeline.stages.base import StageContext, Step, read_rows
+from rayflow.pipeline.stages.drift import drift_of
+from rayflow.pipeline.stages.evaluate import EvaluateStage
+from rayflow.pipeline.stages.measure import answered_rows
+from rayflow.pipeline.stages.train import TrainStage
+from rayflow.storage.artifact import Artifact, each_shard
+from rayflow.storage.files import read_json, replacing, write_json
+from rayflow.storage.paths import Place, delete, move
+from rayflow.training.memory import model_size
+from rayflow.training.search import DIVERGED, Candidate, first_rate, next_point, rate_text, winner
+
+if TYPE_CHECKING:
+    from rayflow.losses.base import Needs
+    from rayflow.training.dataset import TrainingGroup
+    from rayflow.training.job import TrainJob
+
+_TRAINED = "trained.json"
+"""Written when a training has ended; holds what its manifest would."""
+
+
+@dataclass(kw_only=True)
+class SearchStage(TrainStage):
+    """The train stage of a run that chooses under limits.
+
+    Attributes:
+        measuring: the steps that measure a model; the last one is its `EvaluateStage`.
+        rewards: all of the run's, for their guards.
+        set_aside: the stage with training prompts that validate instead; None with `prompts.validation`.
+        start_is_baseline: whether the starting model needs no measuring, as the candidates are compared with it.
+    """
+
+    measuring: Callable[[str], list[Step]]
+    rewards: tuple[KindOptions, ...]
+    set_aside: str | None
+    start_is_baseline: bool
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        stages = [stage for step in self.inner_steps for stage in step]
+        read = {
+            name: None for stage in stages for name in stage.inputs if all(name != s.name for s in stages)
+        }
+        self.inputs = tuple(dict.fromkeys((*self.inputs, *read)))
+
+    @property
+    def inner_steps(self) -> Sequence[Step]:
+        """As they are for any candidate."""
+        return self.measuring(self.model)
+
+    def _groups(self, context: StageContext, wanted: Needs) -> Iterator[TrainingGroup]:
+        sources = [context.artifacts[self.set_aside]] if self.set_aside else []
+        shards = each_shard(sources) if sources else ()
+        skipped = {row.prompt_id for index in shards for row in read_rows(sources, index, Row)}
+        return (group for group in super()._groups(context, wanted) if group.prompt_id not in skipped)
+
+    def run(self, context: StageContext) -> dict[str, Any]:
+        """Search, or resume the search.
+
+        Returns:
+            What `TrainStage.run` returns for the winner's training, and `candidates`.
+        """
+        job, num_steps, sizes = self._prepare(context)
+        folder, size = context.artifact.folder, model_size(self.model) or model_size(fetched(self.model))
+        guess = first_rate(self.options, size.parameters if size else 1e9, num_steps)
+        state = folder / "search.json"
+        candidates = [Candidate(**each) for each in read_json(state)["candidates"]] if state.exists() else []
+        options = self.options
+        while True:
+            if not candidates:
+                candidates.append(self._start(context))
+            elif point := next_point(candidates, options, guess):
+                self._delete_losers(folder, candidates, point[0])
+                rate, scale = point
+                if scale < 1 and (reason := self._why_not_averaged(folder, rate)):
+                    context.console.print(f"[yellow]No averages are tried:[/] {verbatim(reason)}.")
+                    assert options.choose is not None
+                    choose = options.choose.model_copy(update={"scales": ()})
+                    options = options.model_copy(update={"choose": choose})
+                    continue
+                done = num_steps * len({each.learning_rate for each in candidates[1:]})
+                candidates.append(self._candidate(context, job, point, num_steps, done))
+            else:
+                break
+            write_json(state, {"candidates": [asdict(each) for each in candidates]})
+            if len(candidates) > 1:
+                context.console.print(verbatim(_line(candidates[-1])), soft_wrap=True, highlight=False)
+        return sizes | self._keep(folder, candidates) | {"candidates": [asdict(each) for each in candidates]}
+
+    def _start(self, context: StageContext) -> Candidate:
+        start = Candidate(learning_rate=None, scale=0.0, win_rate=0.5, drift=0.0)
+        if self.start_is_baseline:
+            return start
+        return self._measured(context, start, self.model, context.artifact.folder / "search" / "start")
+
+    def _candidate(
+        self,
+        context: StageContext,
+        job: TrainJob,
+        point: tuple[float, float],
+        num_steps: int,
+        steps_done: int,
+    ) -> Candidate:
+        """Train or average, and measure. A tracker gets the steps of all trainings, numbered through."""
+        from rayflow.training.averaging import write_average
+
+        (rate, scale), folder, begin = point, context.artifact.folder, time.monotonic()
+        candidate, training = Candidate(learning_rate=rate, scale=scale), _training(folder, rate)
+        model = _model(folder, rate, scale)
+        if scale < 1 and not (model / CHECKSUMS).is_file():
+            write_average(self.model, training / "model", scale, model)
+        elif scale == 1 and not (training / _TRAINED).exists():
+            training.mkdir(parents=True, exist_ok=True)
+            choose = self.options.choose if self.options.validates_checkpoints else None
+            options = self.options.model_copy(update={"learning_rate": rate, "choose": choose})
+            tracked = replace(
+                context, on_step=lambda m: context.on_step(m | {"step": steps_done + m["step"]})
+            )
+            try:
+                result = self._train(tracked, replace(job, options=options, output_dir=training), num_steps)
+            except DivergedError:
+                return replace(candidate, broken={DIVERGED: "the loss or its gradient is not finite"})
+            write_json(training / _TRAINED, result)
+        candidate = replace(candidate, training_seconds=time.monotonic() - begin)
+        return self._measured(context, candidate, str(model), training / f"x{scale:g}")
+
+    def _measured(self, context: StageContext, candidate: Candidate, model: str, folder: Place) -> Candidate:
+        choose, steps, begin = self.options.choose, self.measuring(model), time.monotonic()
+        artifacts, verdict = context.run_steps(steps, folder), steps[-1][0]
+        assert isinstance(verdict, EvaluateStage) and choose is not None and choose.limits is not None
+        result, drift = artifacts[verdict.name].manifest().extra["win_rate"], drift_of(artifacts)
+        rewards = [build("reward", each) for each in self.rewards]
+        return replace(
+            candidate,
+            **{name: result[name] for name in ("win_rate", "low", "high")},
+            reward=result["policy_reward"],
+            drift=drift.kl if drift else None,
+            broken=broken_limits(choose.limits, answered_rows(verdict, artifacts), drift, rewards),
+            validation_seconds=time.monotonic() - begin,
+        )
+
+    def _why_not_averaged(self, folder: Place, rate: float) -> str:
+        from rayflow.training.averaging import why_not_averaged
+
+        return why_not_averaged(self.model, _model(folder, rate, 1.0))
+
+    def _delete_losers(self, folder: Place, candidates: Sequence[Candidate], next_rate: float | None) -> None:
+        """Keep the winner so far, and the trained models that may still be averaged."""
+        best = winner(candidates)
+        for each in candidates[1:]:
+            assert each.learning_rate is not None
+            delete(_training(folder, each.learning_rate) / "checkpoints")
+            is_needed = each.scale == 1 and each.learning_rate in (best.learning_rate, next_rate)
+            if each is not best and not is_needed:
+                delete(_model(folder, each.learning_rate, each.scale), first=(CHECKSUMS,))
+
+    def _keep(self, folder: Place, candidates: Sequence[Candidate]) -> dict[str, Any]:
+        """Put the winner where a run's model is, and delete the others. Returns the result of its training."""
+        from rayflow.training.averaging import write_start
+
+        best, target = winner(candidates), folder / "model"
+        if not (target / CHECKSUMS).is_file():
+            delete(target)
+            if best.learning_rate is None:
+                write_start(self.model, target)
+            else:
+                move(_model(folder, best.learning_rate, best.scale), target, last=(CHECKSUMS,))
+        self._delete_losers(folder, [candidates[0], *(replace(c, win_rate=0) for c in candidates[1:])], None)
+        if best.learning_rate is None:
+            return {"num_steps": 0, "last": {}}
+        training = _training(folder, best.learning_rate)
+        with replacing(folder / "metrics.jsonl") as pending:
+            pending.write_bytes((training / "metrics.jsonl").read_bytes())
+        return read_json(training / _TRAINED)
+
+
+def candidates_of(train: Artifact) -> list[Candidate]:
+    """The candidates of a finished train stage, the starting model first; empty without a search."""
+    stored = train.manifest().extra.get("candidates", ()) if train.committed else ()
+    return [Candidate(**each) for each in stored]
+
+
+def _training(folder: Place, rate: float) -> Place:
+    return folder / "search" / rate_text(rate)
+
+
+def _model(folder: Place, rate: float, scale: float) -> Place:
+    training = _training(folder, rate)
+    return (training if scale == 1 else training / f"x{scale:g}") / "model"
+
+
+def _line(candidate: Candidate) -> str:
+    parts = [] if candidate.win_rate is None else [f"validation win rate {percent(candidate.win_rate)}"]
+    parts += [] if candidate.drift is None else [f"drift {candidate.drift:.3f}"]
+    parts.append(duration(candidate.training_seconds + candidate.validation_seconds))
+    faults = f"; not eligible: {'; '.join(candidate.broken.values())}" if candidate.broken else ""
+    return f"  rate {candidate.name:<15} {', '.join(parts)}{faults}"

@@ -1,0 +1,123 @@
+"""The order of a search over learning rates and weight averages, and its winner. Imports no torch.
+
+The next candidate is a function of the measured ones, so a killed search resumes from their list.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from rayflow.core.options import build
+from rayflow.losses.base import needs
+from rayflow.training.options import TrainOptions
+
+MAX_TRAININGS = 5
+"""With `learning_rate: auto`."""
+NEGLIGIBLE_DRIFT = 0.002
+"""Nats per token. Below this, a higher rate is worth trying whatever the validation prompts show."""
+DIVERGED = "diverged"
+
+Point = tuple[float, float]
+"""A learning rate and a scale."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Candidate:
+    """A model with its result on the validation prompts.
+
+    Attributes:
+        learning_rate: None for the starting model.
+        scale: its weights are start + scale * (trained - start).
+        win_rate, low, high: against the baseline, with the interval; None if training diverged.
+        reward: its mean.
+        drift: see `Drift.kl`; None where it was not measured.
+        broken: a sentence for each limit that it breaks, by the limit's name.
+        training_seconds, validation_seconds: what it added to the run.
+    """
+
+    learning_rate: float | None
+    scale: float = 1.0
+    win_rate: float | None = None
+    low: float | None = None
+    high: float | None = None
+    reward: float | None = None
+    drift: float | None = None
+    broken: dict[str, str] = field(default_factory=dict)
+    training_seconds: float = 0.0
+    validation_seconds: float = 0.0
+
+    @property
+    def name(self) -> str:
+        """Such as "3e-05", or "3e-05 x 0.5" for an average."""
+        if self.learning_rate is None:
+            return "starting model"
+        return rate_text(self.learning_rate) + ("" if self.scale == 1 else f" x {self.scale:g}")
+
+
+def rate_text(learning_rate: float) -> str:
+    """In scientific notation, also from 1e-04 up."""
+    mantissa, exponent = f"{learning_rate:.6e}".split("e")
+    return f"{float(mantissa):g}e{exponent}"
+
+
+def first_rate(options: TrainOptions, num_parameters: float, num_steps: int) -> float:
+    """Where `auto` begins. The exponents join our rates at 135M parameters with Tulu 3's at 8B and 70B."""
+    if options.choose is not None and options.choose.first_rate is not None:
+        return options.choose.first_rate
+    rate, exponent = (7e-5, 0.25) if needs(build("loss", options.loss)).imitates else (3e-5, 0.5)
+    rate *= (135e6 / num_parameters) ** (1 / 3) * (16 / max(8, num_steps)) ** exponent
+    return float(f"{rate * (10 if options.adapter else 1):.0e}")
+
+
+def winner(candidates: Sequence[Candidate]) -> Candidate:
+    """The best candidate within the limits. The first one is the starting model, which wins unless it is beaten."""
+    start, best = candidates[0], _best_trained(candidates)
+    return best if best is not None and (best.win_rate or 0) > (start.win_rate or 0) else start
+
+
+def _best_trained(candidates: Sequence[Candidate]) -> Candidate | None:
+    eligible = (each for each in candidates[1:] if not each.broken)
+    return max(eligible, key=lambda each: (each.win_rate, -(each.drift or 0)), default=None)
+
+
+def next_point(candidates: Sequence[Candidate], options: TrainOptions, guess: float) -> Point | None:
+    """The next model to measure, after the starting model and these others; None ends the search."""
+    last, best = candidates[-1], winner(candidates)
+    # An average is tried where it may bring a model within the limits, and at last for the winner.
+    if last.broken and DIVERGED not in last.broken and (point := _average(last, candidates, options)):
+        return point
+    trained = {each.learning_rate: each for each in candidates if each.learning_rate and each.scale == 1}
+    if options.learning_rate != "auto":
+        rate = next((each for each in options.rates if each not in trained), None)
+    else:
+        rate = _next_rate(trained, _best_trained(candidates)) if trained else guess
+    return _average(best, candidates, options) if rate is None else (rate, 1.0)
+
+
+def _average(candidate: Candidate, candidates: Sequence[Candidate], options: TrainOptions) -> Point | None:
+    """The next smaller scale of a candidate, unless it has been measured."""
+    choose, rate = options.choose, candidate.learning_rate
+    assert choose is not None and choose.limits is not None
+    limit, drift = choose.limits.max_drift, candidate.drift or 0
+    for scale in sorted((each for each in choose.scales if each < candidate.scale), reverse=True):
+        # Drift falls with the square of the scale at best.
+        if rate is not None and (limit is None or drift * (scale / candidate.scale) ** 2 <= limit):
+            is_measured = any((each.learning_rate, each.scale) == (rate, scale) for each in candidates)
+            return None if is_measured else (rate, scale)
+    return None
+
+
+def _next_rate(trained: dict[float, Candidate], best: Candidate | None) -> float | None:
+    """Twice the highest rate or half the lowest, while the best candidate is at that edge."""
+    low, high = min(trained), max(trained)
+
+    def is_negligible(rate: float) -> bool:
+        drift = trained[rate].drift
+        return not trained[rate].broken and drift is not None and drift < NEGLIGIBLE_DRIFT
+
+    if len(trained) >= MAX_TRAININGS:
+        return None
+    if best is not None and not trained[high].broken and (best.learning_rate == high or is_negligible(high)):
+        return 2 * high
+    return low / 2 if (best is None or best.learning_rate == low) and not is_negligible(low) else None

@@ -1,0 +1,108 @@
+"""The order of the search, on made-up results."""
+
+from __future__ import annotations
+
+import math
+
+import pytest
+from pydantic import ValidationError
+
+from rayflow.training.options import TrainOptions
+from rayflow.training.search import DIVERGED, Candidate, first_rate, next_point, rate_text, winner
+
+START = Candidate(learning_rate=None, scale=0.0, win_rate=0.5, drift=0.0)
+
+
+def searched(peak: float, limit_at: float = 1.0, gain: float = 0.3, **options) -> list[Candidate]:
+    """The gain is highest where rate x scale is `peak`, and the drift reaches its limit at `limit_at`."""
+    settings, candidates = TrainOptions.model_validate({"learning_rate": "auto"} | options), [START]
+    while point := next_point(candidates, settings, 1e-5):
+        size = point[0] * point[1]
+        drift = 0.05 * (size / limit_at) ** 2 if limit_at < 1 else 0.01
+        candidates.append(
+            Candidate(
+                learning_rate=point[0],
+                scale=point[1],
+                win_rate=0.5 + gain / (1 + math.log2(size / peak) ** 2),
+                drift=drift,
+                broken={"max_drift": "too far"} if drift > 0.05 else {},
+            )
+        )
+    return candidates
+
+
+def names(candidates: list[Candidate]) -> list[str]:
+    return [each.name for each in candidates[1:]]
+
+
+@pytest.mark.parametrize(
+    ("peak", "tried"),
+    [
+        (1e-5, ["1e-05", "2e-05", "5e-06", "1e-05 x 0.7"]),
+        (4e-5, ["1e-05", "2e-05", "4e-05", "8e-05", "4e-05 x 0.7"]),
+        (2.5e-6, ["1e-05", "2e-05", "5e-06", "2.5e-06", "1.25e-06", "2.5e-06 x 0.7"]),
+        (1e-3, ["1e-05", "2e-05", "4e-05", "8e-05", "1.6e-04", "1.6e-04 x 0.7"]),
+    ],
+)
+def test_auto_continues_while_the_best_rate_is_at_the_edge_for_five_trainings(peak, tried) -> None:
+    assert names(searched(peak)) == tried
+
+
+def test_a_model_beyond_a_limit_is_averaged_at_the_scales_that_could_fit() -> None:
+    candidates = searched(1e-3, limit_at=2.2e-5)
+    assert names(candidates)[:4] == ["1e-05", "2e-05", "4e-05", "4e-05 x 0.5"]
+    assert "8e-05" not in names(candidates) and winner(candidates).name == "2e-05"
+
+
+def test_rates_that_hardly_move_the_model_are_raised_whatever_they_score() -> None:
+    assert names(searched(1e-6, limit_at=3e-4))[:4] == ["1e-05", "2e-05", "4e-05", "8e-05"]
+
+
+def test_a_list_is_tried_in_full_and_the_starting_model_wins_unless_it_is_beaten() -> None:
+    candidates = searched(1e-5, gain=-0.1, learning_rate=[3e-5, 1e-6, 3e-5])
+    assert names(candidates) == ["3e-05", "1e-06"] and winner(candidates) is START
+
+
+def test_after_a_divergence_the_rate_is_lowered_and_nothing_is_averaged() -> None:
+    diverged = Candidate(learning_rate=1e-5, broken={DIVERGED: "not finite"})
+    assert next_point([START, diverged], TrainOptions(learning_rate="auto"), 1e-5) == (5e-6, 1.0)
+
+
+@pytest.mark.parametrize(
+    ("options", "parameters", "steps", "rate"),
+    [
+        ({"loss": "sft"}, 135e6, 16, 7e-5),
+        ({"loss": "dpo"}, 135e6, 16, 3e-5),
+        ({"loss": "dpo"}, 8e9, 2800, 6e-7),  # Tulu 3 has 5e-7
+        ({"loss": "sft"}, 8e9, 14_000, 3e-6),  # and 5e-6
+        ({"loss": "dpo", "adapter": {}}, 8e9, 2800, 6e-6),
+        ({"choose": {"first_rate": 1.25e-6}}, 8e9, 10, 1.25e-6),
+    ],
+)
+def test_the_first_guess(options, parameters, steps, rate) -> None:
+    assert first_rate(TrainOptions.model_validate(options), parameters, steps) == rate
+    assert float(rate_text(rate)) == rate
+
+
+@pytest.mark.parametrize(
+    ("options", "searches"),
+    [
+        ({"learning_rate": "3e-5"}, False),
+        ({"choose": {"every_steps": 2}}, False),
+        ({"learning_rate": "auto"}, True),
+        ({"learning_rate": ["1e-5", 2e-5], "choose": {"every_steps": 2}}, True),
+        ({"choose": {}}, True),
+        ({"choose": {"every_steps": 2, "limits": {}}}, True),
+    ],
+)
+def test_which_settings_search(options, searches) -> None:
+    settings = TrainOptions.model_validate(options)
+    assert settings.searches == searches
+    assert TrainOptions.model_validate(settings.model_dump(mode="json")).identity() == settings.identity()
+
+
+@pytest.mark.parametrize("rate", [[], [1e-5, 0], "Auto", -1, float("nan")])
+def test_a_wrong_rate_gets_one_message(rate) -> None:
+    with pytest.raises(ValidationError, match="a list of such numbers, or auto") as error:
+        TrainOptions(learning_rate=rate)
+    assert error.value.error_count() == 1
