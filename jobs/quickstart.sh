@@ -3,5 +3,15 @@
 # Further arguments go to `rayflow quickstart`, for instance: bash jobs/quickstart.sh --set name=second --set seed=2
 set -euo pipefail
 cd "$(dirname "$0")/.."
-bash cluster/install.sh cpu
-exec .venv/bin/rayflow quickstart "$@"
+build=cpu venv=.venv
+# The GPU build needs driver 580 and an Ampere GPU or newer. A build that is installed already stays in use.
+if [ -e .venv-gpu/.rayflow-gpu ]; then
+  build=gpu venv=.venv-gpu
+elif [ -e .venv/.rayflow-gpu ]; then
+  build=gpu
+elif [ ! -e .venv/.rayflow-cpu ] && nvidia-smi --query-gpu=driver_version,compute_cap --format=csv,noheader 2>/dev/null |
+  awk -F, '$1 + 0 < 580 || $2 + 0 < 8 { old = 1 } END { exit old || !NR }'; then
+  build=gpu
+fi
+bash cluster/install.sh "$build" "$venv"
+exec "$venv/bin/rayflow" quickstart "$@"

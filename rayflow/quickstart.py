@@ -7,8 +7,10 @@ from pathlib import Path
 
 from rayflow.config import RunConfig, load_config
 from rayflow.pipeline.run_dir import stored_config
+from rayflow.runtime.native_libs import is_installed
 
 CONFIG = Path("jobs/configs/instructions.yaml")
+ON_ONE_GPU = tuple(f"compute.{pool}.num_gpus=1" for pool in ("sample", "reference", "train"))
 
 
 def quickstart_config(overrides: Sequence[str]) -> RunConfig:
@@ -23,6 +25,8 @@ def quickstart_config(overrides: Sequence[str]) -> RunConfig:
     # Only the run's place counts here: the other settings may be for a stored run of another job.
     place = [each for each in overrides if each.startswith(("name=", "runs_dir=", "@"))]
     root = load_config(CONFIG, place).root
+    if is_installed("vllm"):  # the build for GPUs
+        overrides = [*ON_ONE_GPU, *overrides]
     if (root / "config.yaml").exists():
         return stored_config(root, RunConfig, overrides)
     return load_config(CONFIG, list(overrides))

@@ -149,7 +149,7 @@ class VllmEngine:
             arguments.setdefault("worker_cls", "rayflow.models.vllm.cpu_lora.LoraWorker")
         if self._is_resident and self._is_cpu:
             arguments.setdefault("worker_extension_cls", reload.WORKER_EXTENSION)
-        elif self._is_resident:
+        elif self._is_resident and not self._lora_arguments:
             # The allocator of sleep mode refuses PyTorch's expandable segments.
             expands = any("expandable_segments:True" in os.environ.get(name, "") for name in _ALLOCATOR)
             arguments.setdefault(
@@ -175,7 +175,7 @@ class VllmEngine:
         self._path, self._started_with = path, arguments
         self._architecture = reload.architecture(config.model_config)
         self._can_reload = self._is_resident and _can_reload(config, self._is_cpu)
-        self._can_sleep = config.model_config.enable_sleep_mode
+        self._can_sleep = config.model_config.enable_sleep_mode and self._can_reload
         log, memory = StartLog(), "kv_cache_gib, gpu_memory_utilization and max_model_len"
         try:
             with used_by_vllm(standby):
@@ -246,7 +246,7 @@ class VllmEngine:
             await engine.wake_up(["weights"])
         if self._is_cpu and path != self._path:
             await engine.collective_rpc(reload.REPLACE, args=(path,))
-        elif path != self._path or (self._is_asleep and self._can_reload):
+        elif path != self._path or self._is_asleep:
             await engine.collective_rpc("reload_weights", kwargs={"weights_path": path})
         if self._is_asleep:
             await engine.wake_up()
@@ -263,9 +263,9 @@ class VllmEngine:
         """Free the GPU with vLLM's sleep mode; see `EngineNeeds`."""
         if self._can_sleep and not self._is_asleep:
             self._require_engine()
-            # Level 2 discards the weights. Level 1 keeps a copy in main memory.
+            # Level 2 discards the weights. Level 1 would pin up to twice their size in main memory.
             with contextlib.suppress(Exception):  # a dead engine is closed instead
-                await self._engine.sleep(level=2 if self._can_reload else 1)
+                await self._engine.sleep(level=2)
                 self._is_asleep = True
         return self._is_asleep
 
@@ -409,7 +409,10 @@ class VllmEngine:
             raise EngineDeadError("vLLM's engine process has died; its worker must be replaced.") from error
         except Exception as error:  # vLLM raises a plain Exception for whatever failed in its worker
             raise ModelError(f"vLLM cannot load adapter '{self._adapter_name}': {error}") from error
-        check_applied(self._adapter_name, inspections, differ)
+        if all(inspections):
+            check_applied(self._adapter_name, inspections, differ)
+        elif not differ:
+            notify(f"vLLM's log-probabilities are the same with and without adapter '{self._adapter_name}'.")
 
     async def _probe_logprobs(self, adapter: Any) -> dict[int, float]:
         """Of the most likely tokens after a short text, with this LoRARequest or with none."""

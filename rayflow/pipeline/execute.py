@@ -24,6 +24,7 @@ from rayflow.pipeline.checks.data import print_warnings
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
 from rayflow.pipeline.checks.spend import print_planned_calls, print_spent
+from rayflow.pipeline.estimates import store_estimates
 from rayflow.pipeline.plan import Plan, check_before, stored_stages
 from rayflow.pipeline.progress.monitor import ProgressMonitor, stopwatch
 from rayflow.pipeline.progress.stage import StageCount, stream_counts
@@ -100,13 +101,15 @@ class Pipeline:
         redo = code.redo
         print_warnings(preflight(plan, only, redo), self._console)
         print_reward_inputs(plan, self._console, redo)
-        print_needs(plan, needs(plan, only, redo), self._console)
+        needed = needs(plan, only, redo)
+        print_needs(plan, needed, self._console)
         print_planned_calls(plan, self._console, only, redo)
         with stoppable(), open_run(plan.config):
             self._tell_of_others()
             make_way(plan, redo)
             # Only now: a refused configuration must not replace the one that the stored stages were made from.
             store_config(plan.config)
+            store_estimates(plan.config.root, needed)
             code.store(plan)
             self._is_started, self._with_failures, self._account = False, [], None
             self._listed.clear()

@@ -89,6 +89,7 @@ class TrainingSection:
         num_epochs: passes over what is trained on, as far as training came; None if unknown.
         kept_step: whose model was kept, where it was chosen by its win rate on validation prompts; else None.
         unshared: why the model read the prompt anew for every response; None if it read it once.
+        settings: the line about the memory settings and the attention kernel; None for an older run.
     """
 
     history: tuple[Mapping[str, float], ...]
@@ -96,6 +97,7 @@ class TrainingSection:
     num_epochs: float | None = None
     kept_step: int | None = None
     unshared: str | None = None
+    settings: str | None = None
 
     def peak(self, kind: Literal["rss", "gpu"]) -> int | None:
         """Most bytes that any training process held resident, or on its GPU; None where it was not logged."""
@@ -114,6 +116,7 @@ def training_section(plan: Plan, loss: KindOptions) -> TrainingSection:
         num_epochs=options.num_epochs if reached is None else reached,
         kept_step=kept_step(history) if options.validates_checkpoints else None,
         unshared=train.manifest().extra.get("unshared"),
+        settings=train.manifest().extra.get("settings"),
     )
 
 
@@ -149,6 +152,7 @@ def training_summary(section: TrainingSection) -> dict[str, Any]:
     return {
         "loss_name": section.loss,
         "num_epochs": section.num_epochs,
+        "settings": section.settings,
         "num_logged": len(section.history),
         "last_step": section.history[-1]["step"] if section.history else None,
         "kept_step": section.kept_step,

@@ -207,6 +207,10 @@ class RankerReward(PairwiseByOrder):
         self._model = load_weights(load_policy, path, self.options.dtype, self.options.device)
         _keep_only(self._model, letters, path)
 
+    def close(self) -> None:
+        """Free the model."""
+        self._model = None
+
     def judge_orders(self, prompt: Prompt, responses: Sequence[str], pairs: np.ndarray) -> np.ndarray:
         """Probabilities [p, 2] float64 for pairs [p, 2], by order; of equal texts each pair is read once.
 

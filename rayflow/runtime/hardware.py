@@ -49,22 +49,32 @@ _MALLOPT = ((-4, 0), (-1, 2**31 - 1), (-2, _TOP_PAD))  # M_MMAP_MAX, M_TRIM_THRE
 
 
 def num_gpus() -> int:
-    """How many torch sees on this machine."""
+    """How many torch can use on this machine."""
     import torch
 
-    return torch.cuda.device_count()
+    # `device_count` asks NVML, which also answers under a driver that is too old for this CUDA.
+    found = torch.cuda.device_count()
+    return found if found and torch.cuda.is_available() else 0
 
 
 def smallest_gpu() -> Gpu | None:
     """The GPU with the least memory that torch sees on this machine; None: it sees none."""
     import torch
 
-    found = [torch.cuda.get_device_properties(i) for i in range(torch.cuda.device_count())]
+    found = [torch.cuda.get_device_properties(i) for i in range(num_gpus())]
     if not found:
         return None
     least = min(found, key=lambda each: each.total_memory)
     known = gpu_called(least.name) or Gpu(least.name, 0.0, 0.0)
     return Gpu(known.name, least.total_memory / GIB, known.teraflops, known.bandwidth)
+
+
+def gpu_without_bfloat16() -> str:
+    """The name of a GPU of this machine from before Ampere; "" if it has none."""
+    import torch
+
+    found = map(torch.cuda.get_device_properties, range(num_gpus()))
+    return next((each.name for each in found if each.major < 8), "")
 
 
 def require_gpus(count: int) -> None:

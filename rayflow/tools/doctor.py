@@ -179,7 +179,7 @@ def _gpus() -> Iterator[Finding]:
     if driver is None or importlib.util.find_spec("torch") is None:
         return
     if (trouble := why_unusable(driver)) is not None:
-        yield Finding("warning", "GPUs", *trouble)
+        yield Finding("error" if is_installed("vllm") else "warning", "GPUs", *trouble)
         return
     kinds = " and ".join(f"{number} x {gpu}" for gpu, number in Counter(driver.gpus).items())
     yield Finding(

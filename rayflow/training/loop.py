@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from rayflow.models.attention import kernels
 from rayflow.storage.paths import delete
 from rayflow.training.backends.base import Backend
 from rayflow.training.best_checkpoint import Chooser
@@ -86,8 +87,12 @@ def _train(
             if number == done + 1 and settings.gpu_bytes:
                 try_largest_pass(given, settings, steps, is_fresh=not done)
             timer.begin_step(number)
+            kernels.USED.clear()
             with reporting_out_of_memory(given, settings, in_pass=True):
                 metrics = steps.run(number, plan, timer.advance)
+            if number == done + 1 and backend.rank == 0:
+                attention = " and ".join(sorted(kernels.USED)) or "the model's own"
+                replace(settings, attention=attention).write(job.memory_path)
             begin = time.monotonic()
             if chooser is not None and (validation := chooser.after(number, steps.total)):
                 timer.add_validation(time.monotonic() - begin)

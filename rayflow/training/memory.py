@@ -53,7 +53,7 @@ BUSY_TOKENS, _MOST_TOKENS = 4096, 16384
 """Of one forward pass: with fewer a GPU is not busy; with more than the latter nothing is gained."""
 _STEP = 1024
 _ONE_GPU = ((1, False), (1, True))
-_MANY_GPUS = ((1, False), (2, False), (2, True), (3, True))
+_MANY_GPUS = ((1, False), (2, False), (1, True), (2, True), (3, True))
 """ZeRO's stage, and whether activations are computed anew: from the fastest to the smallest."""
 _GATHERED = 10**9
 """Parameters that ZeRO-3 keeps gathered at once: DeepSpeed's `stage3_max_live_parameters`."""

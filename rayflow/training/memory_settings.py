@@ -20,6 +20,7 @@ class MemorySettings:
         gpu_bytes: the free memory of its smallest GPU before the model was loaded; None on CPUs.
         estimated_bytes: the estimated peak on each GPU; None where it is not known.
         min_workers: the fewest such GPUs that could resume this training.
+        attention: the kernels of the first step; "" before it.
     """
 
     zero_stage: int
@@ -29,6 +30,7 @@ class MemorySettings:
     gpu_bytes: float | None = None
     estimated_bytes: float | None = None
     min_workers: int = 1
+    attention: str = ""
 
     @property
     def values(self) -> dict[str, Any]:
@@ -38,9 +40,9 @@ class MemorySettings:
     def describe(self) -> str:
         """The log line at the start of training."""
         line = f"Training with {as_text(self.values)}"
-        if self.estimated_bytes is None:
-            return f"{line}."
-        return f"{line}: about {memory(self.estimated_bytes)} of {memory(self.gpu_bytes)} per GPU."
+        if self.estimated_bytes is not None:
+            line += f": about {memory(self.estimated_bytes)} of {memory(self.gpu_bytes)} per GPU"
+        return f"{line}. Attention kernel: {self.attention}." if self.attention else f"{line}."
 
     def write(self, path: Place) -> None:
         """Store them as JSON."""

@@ -100,7 +100,8 @@ def train_within_memory(
         last_step = int(metrics["step"])
         if not is_described and (settings := MemorySettings.read(job.memory_path)):
             is_described = True
-            log(settings.describe())
+            if settings.gpu_bytes:
+                log(settings.describe())
         on_step(metrics)
 
     limit = MemorySettings.read(job.memory_limit_path)

@@ -17,6 +17,9 @@ logger = logging.getLogger(__name__)
 Kernel = Callable[..., torch.Tensor]
 """(query, key, value, row, scale, window) to [t, h, d]: see `masked.attend`."""
 
+USED: set[str] = set()
+"""The names of the kernels that this process has computed with."""
+
 _PROBE = ((7, (5, 1, 9)), (0, (4,)), (3, (2,)))
 _PROBE_WINDOW = 4
 
@@ -29,8 +32,13 @@ def kernel_for(
     fast = {"cpu": tiled, "cuda": varlen, "meta": varlen}.get(device.type)
     if fast is not None and not dropout and fast.supports(query, value, window):
         shape = len(query), len(key), query.shape[-1]
-        if device.type == "meta" or _passes_probe(fast, device, query.dtype, shape, window is not None):
+        if device.type == "meta":
             return fast.attend
+        if _passes_probe(fast, device, query.dtype, shape, window is not None):
+            USED.add(fast.__name__.rpartition(".")[2])
+            return fast.attend
+    if device.type != "meta":
+        USED.add("masked SDPA")
     return partial(masked.attend, dropout=dropout)
 
 

@@ -29,11 +29,16 @@ class AdapterInspector:
         Returns:
             "ignored": its modules that this worker's model does not have, except those whose B is all zero.
             "change": about the most that it changes a weight.
+            Empty if this version of vLLM keeps its adapters elsewhere.
         """
-        manager = self.model_runner.lora_manager._adapter_manager
-        changes = {name: _change(lora) for name, lora in manager.get_adapter(lora_id).loras.items()}
+        try:
+            manager = self.model_runner.lora_manager._adapter_manager
+            changes = {name: _change(lora) for name, lora in manager.get_adapter(lora_id).loras.items()}
+            modules = manager.modules
+        except (AttributeError, TypeError):
+            return {}
         # The weights of experts stay listed under their stored names after vLLM has fused them.
-        ignored = [name for name in changes if name not in manager.modules and ".experts" not in name]
+        ignored = [name for name in changes if name not in modules and ".experts" not in name]
         return {"ignored": [name for name in ignored if changes[name]], "change": max(changes.values())}
 
 

@@ -11,7 +11,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from rayflow.errors import StageError
+from rayflow.errors import ConfigError, StageError
 from rayflow.runtime.hardware import cores_to_share, keep_freed_memory_in_children
 from rayflow.runtime.native_libs import is_installed
 from rayflow.runtime.nvidia import find_ninja
@@ -79,12 +79,12 @@ def require_device(platform: Any, num_gpus: int) -> None:
         num_gpus: for the message, how many its worker should have.
 
     Raises:
-        StageError: with what to set.
+        ConfigError: with what to set.
     """
     # vLLM asks the driver, which knows nothing of what is hidden from a process (`runtime.hardware.hide_gpus`).
     hidden = not platform.is_cpu() and os.environ.get("CUDA_VISIBLE_DEVICES") == ""
     if hidden or platform.is_unspecified():
-        raise StageError(
+        raise ConfigError(
             f"vLLM is built for GPUs, and this worker has none. Set num_gpus: {num_gpus} for the stage in the compute "
             "block, or install vLLM for CPUs: bash cluster/install.sh cpu."
         )

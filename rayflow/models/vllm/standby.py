@@ -126,9 +126,11 @@ def used_by_vllm(process: StandbyProcess | None) -> Iterator[None]:
     """Make vLLM take this process for the engine core that it starts in the block."""
     from vllm.v1.engine import utils
 
+    if process is None or not hasattr(utils, "get_mp_context"):  # vLLM then starts a process of its own
+        yield
+        return
     own = utils.get_mp_context
-    if process is not None:
-        utils.get_mp_context = lambda: SimpleNamespace(Process=process.assign, Queue=own().Queue)
+    utils.get_mp_context = lambda: SimpleNamespace(Process=process.assign, Queue=own().Queue)
     try:
         yield
     finally:

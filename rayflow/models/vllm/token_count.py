@@ -6,29 +6,46 @@ processor sees every step all the same.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from rayflow.runtime.activity import COUNTERS, count_tokens
 
 
 def count_generated_tokens(processor: Any) -> None:
-    """Make an `AsyncLLM`'s `output_processor` count the outputs that pass through it."""
+    """Make an `AsyncLLM`'s `output_processor` count the outputs that pass through it.
+
+    These are vLLM's internals. Where a version lacks them, progress shows finished prompts only.
+    """
+    if not all(hasattr(processor, name) for name in ("add_request", "process_outputs", "request_states")):
+        return
     add, process = processor.add_request, processor.process_outputs
     lengths: dict[str, int] = {}
     stages: dict[str, str | None] = {}
 
-    def add_with_stage(request: Any, *arguments: Any, **named: Any) -> Any:
-        stages[request.request_id] = COUNTERS.own_stage()  # only this call runs in the requesting task
-        return add(request, *arguments, **named)
+    def add_with_stage(*arguments: Any, **named: Any) -> Any:
+        with suppress(AttributeError, IndexError):
+            stages[arguments[0].request_id] = (
+                COUNTERS.own_stage()
+            )  # only this call runs in the requesting task
+        return add(*arguments, **named)
 
-    def process_and_count(outputs: Any, *arguments: Any, **named: Any) -> Any:
+    def process_and_count(*arguments: Any, **named: Any) -> Any:
         # A request that a stop string has ended may get further outputs before the engine hears of it.
         running = processor.request_states
-        new = {each.request_id: len(each.new_token_ids) for each in outputs if each.request_id in running}
+        try:
+            new = {
+                each.request_id: len(each.new_token_ids)
+                for each in arguments[0]
+                if each.request_id in running
+            }
+        except (AttributeError, IndexError, TypeError):
+            processor.add_request, processor.process_outputs = add, process
+            return process(*arguments, **named)
         started = new.keys() - lengths.keys()
         for name, tokens in new.items():
             lengths[name] = lengths.get(name, 0) + tokens
-        result = process(outputs, *arguments, **named)
+        result = process(*arguments, **named)
         for stage in {stages.get(name) for name in new}:
             own = [name for name in new if stages.get(name) == stage]
             finished = [name for name in own if name not in running]

@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any
 
+from rayflow.config import PoolOptions
 from rayflow.pipeline.stages.base import ShardWorker, Work
 
 
@@ -20,7 +21,9 @@ def bundles(worker: ShardWorker, shards: Sequence[int]) -> list[range]:
     """Group a stream's pending shards, in order, for the stage of `worker` and its guests."""
     owners = [worker.owner(index)[0] for index in shards]
     pending = Counter(map(id, owners))
-    sizes = {id(each): _size(each, pending[id(each)]) for each in worker.all}
+    sizes = {id(worker): _size(worker, pending[id(worker)])}
+    own = math.ceil(pending[id(worker)] / sizes[id(worker)])
+    sizes |= {id(guest): _size(guest, pending[id(guest)], own) for guest in worker.all[1:]}
     found: list[range] = []
     previous = None
     for index, owner in zip(shards, owners, strict=True):
@@ -37,13 +40,25 @@ def bundles(worker: ShardWorker, shards: Sequence[int]) -> list[range]:
     return found
 
 
-def _size(worker: ShardWorker, pending: int) -> int:
+def fair_share(pool: PoolOptions, num_bundles: int) -> float:
+    """The most bundles that a worker may hold, so that the workers that are ready first leave some for the others."""
+    is_shared = num_bundles and pool.fewest_workers == pool.most_workers > 1
+    return math.ceil(num_bundles / pool.most_workers) if is_shared else math.inf
+
+
+def count_own(worker: ShardWorker, pending: Sequence[range]) -> int:
+    """The bundles of a stream itself, which are most of its work; its guests' if it has none left."""
+    return sum(worker.owner(each.start)[0] is worker for each in pending) or len(pending)
+
+
+def _size(worker: ShardWorker, pending: int, host_bundles: int = 0) -> int:
     stage = worker.stage
     if not pending or stage.bundle_rows <= 1 or stage.pool is None:
         return 1
     source = worker.sources[0]
     rows = max(1.0, source.manifest().num_rows / (source.num_shards or 1))
-    share = pending / (stage.pool.most_workers * stage.pool.in_flight)  # no worker may take another's shards
+    in_flight = min(stage.pool.in_flight, fair_share(stage.pool, host_bundles))
+    share = pending / (stage.pool.most_workers * in_flight)  # no worker may take another's shards
     return math.ceil(min(stage.bundle_rows / rows, share))
 
 

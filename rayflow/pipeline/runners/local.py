@@ -58,6 +58,7 @@ class LocalRunner:
                 try:
                     asyncio.run(run_concurrently(worker, pending, check))
                 finally:
+                    worker.dismiss_guests()
                     worker.stage.close()
                     free_gpu_memory()
 

@@ -46,6 +46,8 @@ class Residents:
         previous = self._stages.get(role)
         stage.resident = bool(role)
         if previous is not None and self.run(stage, stage.take_over(previous)):
+            if previous is not stage:
+                previous.forget()
             worker.lend_to_guests()
         else:
             self._close(role)
@@ -67,6 +69,7 @@ class Residents:
 
     def end(self, worker: ShardWorker) -> None:
         """After the last shard of a step."""
+        worker.dismiss_guests()
         if not role_of(worker.stage):
             worker.stage.close()
             if worker.stage.models:

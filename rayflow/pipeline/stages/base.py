@@ -191,6 +191,9 @@ class ShardStage(Stage):
     def lend(self, other: Any) -> None:
         """Let a stage that this one serves work with what `setup` has loaded."""
 
+    def forget(self) -> None:
+        """Drop all references to what was loaded or lent. A plug-in without `close` is freed only in this way."""
+
     async def take_over(self, previous: ShardStage) -> bool:
         """In place of `setup`: work with what a finished stage has loaded. False if that is not possible."""
         if served := previous.serves(self):
@@ -285,6 +288,11 @@ class ShardWorker:
         for _, guest in self.guests:
             if guest is not None:
                 self.stage.lend(guest.stage)
+
+    def dismiss_guests(self) -> None:
+        """Take back what was lent: the plan keeps its stages to the end of the run."""
+        for guest in self.all[1:]:
+            guest.stage.forget()
 
     def owner(self, index: int) -> tuple[ShardWorker | None, int]:
         """Whose shard `index` of the stream is, and which of that worker's; None where there is nothing to do."""

@@ -32,7 +32,7 @@ from rayflow.engines.base import (
     engine_needs,
     is_endpoint,
 )
-from rayflow.errors import DataError, StageError
+from rayflow.errors import ConfigError, DataError, StageError
 from rayflow.models.chat.reasoning import Said, split
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, prompt_token_ids
 from rayflow.models.chat.tool_use import call_format_of, tool_use_of
@@ -47,7 +47,9 @@ from rayflow.pipeline.reencoding import (
 )
 from rayflow.pipeline.stages.base import CheckContext, Resources, ShardStage, failure_of
 from rayflow.runtime.activity import counted_row
-from rayflow.runtime.native_libs import lacking
+from rayflow.runtime.hardware import gpu_without_bfloat16, num_gpus
+from rayflow.runtime.native_libs import is_installed, lacking
+from rayflow.runtime.nvidia import why_none
 from rayflow.sources.read import UNFIT
 
 _BUNDLE_SEQUENCES = 512
@@ -150,11 +152,32 @@ class SampleStage(ShardStage):
         if is_vllm and runs_here:
             for seen, remedy in lacking():
                 raise StageError(f"{seen} {remedy}")
+            if is_installed("vllm") and not config.compute.nodes:
+                self._check_gpu(config.compute.runner)
         for model in map(resolve_model, self.models):
             if is_vllm:
                 check_served(model)
             if not isinstance(config, RewardConfig):
                 check_context(model, (config.sample if self.origin is None else self.sampling).max_tokens)
+
+    def _check_gpu(self, runner: str) -> None:
+        """vLLM's build for GPUs has no CPU backend. The local runner hides no GPU from a pool that asks for none."""
+        if not num_gpus():
+            raise ConfigError(
+                why_none()
+                or "vLLM is built for GPUs, and this machine has none. Install the CPU build in another environment "
+                "(bash cluster/install.sh cpu), or describe the cluster that will run the job in compute.nodes."
+            )
+        if runner == "ray" and not self.num_gpus:
+            raise ConfigError(
+                f"vLLM is built for GPUs, and stage {self.name} requests none. Add --set compute.sample.num_gpus=1 "
+                "--set compute.train.num_gpus=1."
+            )
+        if self._declared.dtype == "bfloat16" and (old := gpu_without_bfloat16()):
+            raise ConfigError(
+                f"{old} has no bfloat16. rayflow needs an Ampere GPU or newer, such as an A10G, L4, A100 or H100. "
+                "On this machine, use the CPU build: bash cluster/install.sh cpu."
+            )
 
     def resources(self) -> Resources:
         """The policy on its engine."""
@@ -401,6 +424,11 @@ class SampleStage(ShardStage):
     def close(self) -> None:
         """Stop the engine."""
         self._engine.close()
+        self.forget()
+
+    def forget(self) -> None:
+        """Drop the engine, and the needs that hold its bound methods."""
+        self._engine = self._needs = None
 
 
 def why_not_asked(api: str | None, is_chat: bool) -> str:

@@ -235,7 +235,11 @@ class ScoreStage(ShardStage):
         if self._reward is not None:
             self._threads.shutdown(wait=False, cancel_futures=True)
         close_reward(self._reward)
-        self._reward = None
+        self.forget()
+
+    def forget(self) -> None:
+        """Drop the reward, and the needs that hold its bound methods."""
+        self._reward = self._needs = self._judges = None
 
 
 class GivenScoreStage(ScoreStage):

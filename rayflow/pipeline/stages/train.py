@@ -167,6 +167,7 @@ class TrainStage(WholeStage):
         return path
 
     def _train(self, context: StageContext, job: TrainJob, total: int) -> dict[str, Any]:
+        from rayflow.training.memory_settings import MemorySettings
         from rayflow.training.out_of_memory import train_within_memory
 
         with StepProgress(context.console, total, context.artifact, job.time_left_path) as progress:
@@ -181,7 +182,9 @@ class TrainStage(WholeStage):
                 on_step,
                 lambda line: context.console.print(verbatim(line), soft_wrap=True, highlight=False),
             )
+        settings = MemorySettings.read(job.memory_path)
         return {
+            "settings": settings.describe() if settings else None,
             "num_steps": len(history),
             "last": history[-1] if history else {},
             "peak_memory_bytes": max(

@@ -199,6 +199,7 @@ class ClassifierReward:
         """End vLLM's process, where there is one."""
         if self._scorer is not None:
             self._scorer.close()
+        self._scorer = None
 
     def score(self, prompt: Prompt, responses: Sequence[str], cut: np.ndarray | None = None) -> np.ndarray:
         """Rewards of one prompt's candidates: [n] float64, the raw logits; `cut` as in `base.scored`.

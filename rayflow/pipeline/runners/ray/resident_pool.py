@@ -25,7 +25,7 @@ from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
 
 from rayflow.config import PoolOptions
 from rayflow.errors import BudgetError, DivergedError, EngineDeadError
-from rayflow.pipeline.runners.bundles import bundles
+from rayflow.pipeline.runners.bundles import bundles, count_own, fair_share
 from rayflow.pipeline.runners.ray.heartbeat import interval_for
 from rayflow.pipeline.runners.ray.resident_worker import ResidentWorker
 from rayflow.pipeline.runners.ray.stream import REFUSALS, StreamOptions, explain, is_one_cpu_worker, watched
@@ -225,7 +225,9 @@ class ResidentPool:
             for slot, own in stages.items()
         }
         waiting = [deque(bundles(workers[0], shards)), *(deque[range]() for _ in workers[1:])]
+        num_bundles = count_own(workers[0], waiting[0])
         free = [deque[Slot]() for _ in workers]
+        withheld: list[tuple[int, Slot]] = []  # room beyond a worker's fair share, until all have started
         running: dict[Any, tuple[int, Slot, range]] = {}
         while starting or running:
             pending = [*running, *starting]
@@ -236,7 +238,13 @@ class ResidentPool:
                 if done in starting:
                     slot = starting.pop(done)
                     for place in stages[slot]:
-                        free[place] += [slot] * _pool_of(workers[place].stage).in_flight
+                        pool = _pool_of(workers[place].stage)
+                        room = int(min(pool.in_flight, fair_share(pool, num_bundles)))
+                        free[place] += [slot] * room
+                        withheld += [(place, slot)] * (pool.in_flight - room)
+                    while withheld and not starting:
+                        place, slot = withheld.pop()
+                        free[place].append(slot)
                     continue
                 place, slot, bundle = running.pop(done)
                 free[place].append(slot)

@@ -35,7 +35,7 @@ from rayflow.config import PoolOptions
 from rayflow.config.run import WorkerRange
 from rayflow.core.formatting import count
 from rayflow.errors import EngineDeadError, RayflowError, StageError
-from rayflow.pipeline.runners.bundles import bundles, run_bundle
+from rayflow.pipeline.runners.bundles import bundles, count_own, fair_share, run_bundle
 from rayflow.pipeline.runners.ray.heartbeat import (
     count_failed_start,
     forget_failed_starts,
@@ -215,11 +215,12 @@ def _run_pipeline(
     pools = [worker.stage.pool for worker in workers if worker.stage.actor]
     budgets = (failed_starts_allowed(pool, options.max_restarts) for pool in pools)
     context.max_consecutive_actor_init_deaths = max(budgets, default=0)
-    items = [{"shard": bundle.start, "stop": bundle.stop} for bundle in bundles(workers[0], shards)]
+    pending = bundles(workers[0], shards)
+    items = [{"shard": bundle.start, "stop": bundle.stop} for bundle in pending]
     data = ray.data.from_items(items, override_num_blocks=len(items))
     alone, channel = is_one_cpu_worker(pools), secrets.token_hex(8)
     for worker in workers:
-        data = _add(data, worker, options, alone, channel)
+        data = _add(data, worker, options, alone, channel, count_own(workers[0], pending))
     try:
         with watched(workers, options, channel):
             for _ in data.iter_batches(batch_size=1, prefetch_batches=0):
@@ -242,7 +243,12 @@ def watched(workers: Sequence[ShardWorker], options: StreamOptions, channel: str
 
 
 def _add(
-    data: ray.data.Dataset, worker: ShardWorker, options: StreamOptions, alone: bool, channel: str
+    data: ray.data.Dataset,
+    worker: ShardWorker,
+    options: StreamOptions,
+    alone: bool,
+    channel: str,
+    num_bundles: int,
 ) -> ray.data.Dataset:
     stage = worker.stage
     pool = stage.pool
@@ -252,8 +258,10 @@ def _add(
     if not stage.actor:
         given = {"worker": worker, "folder": os.getcwd()}
         return data.map_batches(run_task, batch_size=1, fn_kwargs=given, **resources)
+    share = fair_share(pool, num_bundles)
     strategy = ray.data.ActorPoolStrategy(
-        max_concurrent_calls_per_actor=pool.in_flight, **_pool_size(pool.num_workers, pool.in_flight)
+        max_concurrent_calls_per_actor=min(pool.in_flight, share),
+        **_pool_size(pool.num_workers, pool.in_flight, share),
     )
     return data.map_batches(
         ShardActor,
@@ -273,11 +281,11 @@ def _add(
     )
 
 
-def _pool_size(workers: int | WorkerRange, in_flight: int) -> dict[str, int]:
+def _pool_size(workers: int | WorkerRange, in_flight: int, share: float) -> dict[str, int]:
     """Size and queue of an actor pool."""
     if isinstance(workers, int):
         # One more than can run, so that the next shard is already there when one ends.
-        return {"size": workers, "max_tasks_in_flight_per_actor": in_flight + 1}
+        return {"size": workers, "max_tasks_in_flight_per_actor": min(in_flight + 1, share)}
     # Ray Data grows a pool once 1.75 times as many shards are at its actors as can run: let them queue there.
     return {
         "min_size": workers.min,

@@ -1,0 +1,116 @@
+"""The first commands on a machine with a GPU, which stand-ins for torch's and NVIDIA's answers describe."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import pytest
+from typer.testing import CliRunner
+
+from rayflow.cli.app import app
+from rayflow.errors import ConfigError
+from rayflow.runtime import nvidia
+from rayflow.tools import doctor
+from tests.readme import ROOT
+
+SMOKE = "jobs/configs/gpu/smoke.yaml"
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    """With vLLM's build for GPUs, and one GPU."""
+    gpu = SimpleNamespace(name="NVIDIA L4", major=8, total_memory=22 * 2**30, driver="580.95.05")
+
+    def properties(index):
+        if gpu.driver < "580":
+            raise RuntimeError("The NVIDIA driver on your system is too old")
+        return gpu
+
+    for module in ("quickstart", "pipeline.stages.sample", "tools.doctor"):
+        monkeypatch.setattr(f"rayflow.{module}.is_installed", lambda name: name == "vllm")
+    for module in (nvidia, doctor):
+        monkeypatch.setattr(module, "find_driver", lambda: nvidia.Driver(gpu.driver, (gpu.name,)))
+    monkeypatch.setattr("torch.version.cuda", "13.0")
+    monkeypatch.setattr("torch.cuda.device_count", lambda: 1)  # NVML answers under any driver
+    monkeypatch.setattr("torch.cuda.is_available", lambda: gpu.driver >= "580")
+    monkeypatch.setattr("torch.cuda.get_device_properties", properties)
+    monkeypatch.setattr("os.cpu_count", lambda: 8)
+    monkeypatch.chdir(tmp_path)
+    return gpu
+
+
+def dry_run(tiny_model, *arguments):
+    command = [*arguments, "--dry-run", f"--set=model={tiny_model}"]
+    return CliRunner().invoke(app, command, catch_exceptions=False, env={"COLUMNS": "200"}).output
+
+
+def test_the_quickstart_uses_the_gpu(machine, tiny_model):
+    lines = [line for line in dry_run(tiny_model, "quickstart").splitlines() if "to do" in line]
+    assert all("1 GPU" in line for line in lines if "-sample" in line or "-train" in line) and lines
+
+
+def test_an_engine_without_a_gpu_is_refused_with_the_setting(machine, tiny_model):
+    with pytest.raises(ConfigError, match=r"--set compute\.sample\.num_gpus=1"):
+        dry_run(tiny_model, "run", "jobs/configs/instructions.yaml")
+
+
+def test_an_old_driver_is_named_and_fails_the_doctor(machine, tiny_model):
+    machine.driver = "570.124.06"
+    with pytest.raises(ConfigError, match=r"570\.124\.06.*580 or newer"):
+        dry_run(tiny_model, "quickstart")
+    assert [finding.level for finding in doctor._gpus()] == ["error"]
+
+
+def test_a_gpu_without_bfloat16_is_refused(machine, tiny_model):
+    machine.name, machine.major = "Tesla T4", 7
+    with pytest.raises(ConfigError, match="Tesla T4 has no bfloat16.*Ampere"):
+        dry_run(tiny_model, "quickstart", "--set=sample.engine.dtype=bfloat16")
+
+
+@pytest.mark.parametrize(
+    ("gpus", "installed", "expected"),
+    [
+        (None, "", "cpu .venv"),
+        ("580.95.05, 9.0", "", "gpu .venv"),
+        ("570.124.06, 9.0", "", "cpu .venv"),
+        ("580.95.05, 7.5", "", "cpu .venv"),
+        ("580.95.05, 9.0", ".venv/.rayflow-cpu", "cpu .venv"),
+        ("580.95.05, 9.0", ".venv/.rayflow-gpu", "gpu .venv"),
+        ("580.95.05, 9.0", ".venv-gpu/.rayflow-gpu", "gpu .venv-gpu"),
+    ],
+)
+def test_the_script_takes_the_build_that_the_machine_can_run(gpus, installed, expected, tmp_path):
+    scripts = {"nvidia-smi": f"echo '{gpus}'" if gpus else "exit 9", "cluster/install.sh": 'echo "$@"'}
+    scripts |= {f"{venv}/bin/rayflow": "" for venv in (".venv", ".venv-gpu")} | {"jobs/quickstart.sh": ""}
+    for name, text in (scripts | ({installed: ""} if installed else {})).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"#!/bin/sh\n{text}\n")
+        (tmp_path / name).chmod(0o755)
+    script = shutil.copy(ROOT / "jobs/quickstart.sh", tmp_path / "jobs")
+    path = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    assert subprocess.check_output(["bash", script], env=path, text=True).strip() == expected
+
+
+@pytest.mark.long
+@pytest.mark.engine
+@pytest.mark.trainer
+def test_the_smoke_job_runs_on_two_cpu_workers(tmp_path, ray_home):
+    settings = [f"compute.{pool}.num_gpus=0" for pool in ("sample", "reference", "train")]
+    settings += ["compute.train.num_workers=2", "compute.train.num_cpus=0.5", "compute.sample.num_cpus=0.5"]
+    # Less of everything, for two cores.
+    settings += ["prompts.train.limit=4", "prompts.evaluation.limit=2", "train.batch_size=2"]
+    settings += ["sample.num_candidates=8", "sample.max_tokens=8", "select.beta.ess=4", "evaluate.drift=null"]
+    command = [sys.executable, "-m", "rayflow", "run", SMOKE, *(f"--set={each}" for each in settings)]
+    cache = os.environ.get("HF_HOME", os.path.expanduser("~/.cache/huggingface"))
+    environment = os.environ | {"HOME": str(ray_home), "HF_HOME": cache}
+    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "restart at every step" not in done.stdout + done.stderr
+    last = tmp_path / "runs/smoke/round-2"
+    summary = json.loads((last / "summary.json").read_text())
+    assert summary["training"]["last_step"] == 2 and {"torch", "deepspeed"} <= summary["versions"].keys()
+    assert "zero_stage=2" in summary["training"]["settings"]
+    assert "Attention kernel: tiled" in (last / "report.html").read_text()
