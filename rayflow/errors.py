@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from rayflow.installation import install_command
 from rayflow.redaction import hide
 
 
@@ -87,5 +88,5 @@ class MissingPackageError(RayflowError):
         """With the command that installs it; `extra` of this project brings `package`."""
         return cls(
             f"{needed_for} needs the package '{package}', which is not installed. "
-            f"Install it with: pip install 'rayflow[{extra}]'"
+            f"Install it with: {install_command(extra)}"
         )

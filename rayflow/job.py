@@ -40,6 +40,7 @@ from rayflow.pipeline.run_dir import keep_defaults
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.tracking import Tracking
 from rayflow.pipeline.user_code.changes import check_code
+from rayflow.report.model_card import serve_command, trained_model
 from rayflow.report.page import PAGE, SUMMARY
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place
@@ -225,6 +226,9 @@ def write_report(folder: Place, console: Console) -> None:
 def _report(plan: Plan, console: Console) -> tuple[Place, str]:
     path, lead = kind_of(plan.config).report(plan)
     console.print(f"\n{verbatim(lead)}")
+    if (model := trained_model(plan)) is not None:
+        console.print(f"[bold]Model:[/] {verbatim(model)}", soft_wrap=True)
+        console.print(f"[bold]Serve it:[/] {verbatim(serve_command(model))}", soft_wrap=True, highlight=False)
     console.print(f"[bold]Report:[/] {verbatim(path)}", soft_wrap=True)
     return path, lead
 

@@ -16,7 +16,7 @@ ROOT = Path(__file__).parents[1] / "rayflow"
 PLUG_INS = {"engines", "rewards", "selection", "pairing", "losses", "judges", "sources", "tracking"}
 # The rooms from the lowest to the highest: each imports from those below it only.
 LAYERS: tuple[set[str], ...] = (
-    {"redaction"},
+    {"redaction", "installation"},
     {"errors"},
     {"core"},
     {"runtime"},

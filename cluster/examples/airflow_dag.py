@@ -1,6 +1,6 @@
 """The nightly refresh from Airflow 3, on a Ray cluster. The Airflow worker only submits the job and waits.
 
-The worker needs `pip install "rayflow[ray]"`, the project's directory, and RAY_AUTH_TOKEN in its environment.
+The worker needs rayflow with its extra `ray`, the project's directory, and RAY_AUTH_TOKEN in its environment.
 """
 
 from datetime import UTC, datetime, timedelta

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 from typing import Annotated, Literal, get_args
 
@@ -58,20 +59,46 @@ def quickstart(
 
 def init(
     folder: Annotated[
-        Path,
-        typer.Argument(
-            metavar="DIR", help="The directory to write to. It is created if needed.", show_default=False
-        ),
-    ],
+        Path, typer.Argument(metavar="DIR", help="The directory to write to. It is created if needed.")
+    ] = Path(),
     reward: Annotated[
         Start, typer.Option(metavar="KIND", help=f"The reward to start from: {', '.join(get_args(Start))}.")
     ] = "sentiment",
+    data: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DATASET",
+            help="Your own table, in place of sample prompts. The default reward is then exact.",
+        ),
+    ] = None,
+    template: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TEXT", help="Builds each prompt from the table's columns: 'Which team? {Subject}'."
+        ),
+    ] = None,
+    answer: Annotated[
+        str | None, typer.Option(metavar="COLUMN", help="The table's column of right answers.")
+    ] = None,
+    *,
+    context: typer.Context,
 ) -> None:
-    """Create a project: a commented run.yaml, its JSON Schema for editors, and sample prompts."""
+    """Create a project: a commented run.yaml and its JSON Schema for editors, with sample prompts or for your table."""
+    from rayflow.errors import ConfigError
     from rayflow.starts.project import PROJECT, write_project
+    from rayflow.starts.table import Table
 
-    files = write_project(folder, reward)
-    console.print(f"[bold]{verbatim(folder)}[/] contains {', '.join(sorted(files))}.", soft_wrap=True)
+    if data is None and (template or answer):
+        raise ConfigError("--template and --answer describe a table: name it with --data.")
+    if data is not None and getattr(context.get_parameter_source("reward"), "name", "") == "DEFAULT":
+        reward = "exact"
+    files, told = write_project(folder, reward, None if data is None else Table(data, template, answer))
+    console.print(
+        f"[bold]{verbatim(folder.absolute() if folder == Path() else folder)}[/] contains {', '.join(sorted(files))}.",
+        soft_wrap=True,
+    )
     if reward == "sentiment":
-        console.print(f"For another reward: --reward {', '.join(get_args(Start)[1:])}.", soft_wrap=True)
-    console.print(f"Next: cd {verbatim(folder)} && rayflow run {PROJECT} --dry-run", soft_wrap=True)
+        told.append(f"For another reward: --reward {', '.join(get_args(Start)[1:])}.")
+    enter = "" if folder == Path() else f"cd {shlex.quote(str(folder))} && "
+    for line in (*told, f"Next: {enter}rayflow run {PROJECT} --dry-run"):
+        console.print(verbatim(line), soft_wrap=True, highlight=False)

@@ -38,6 +38,8 @@ class GateOptions(Options):
             again, in standard deviations. It distinguishes a better model from a broken reward: a large rise in
             reward passes only if this check passes and the model or the sampling has changed. If null, every large
             rise is held back.
+        max_reversed: after an edit of the reward's code, the maximum fraction of the promoted responses' preferences
+            that it reverses. After a change of the reward's settings, the limit is at least 0.5.
     """
 
     max_reward_shift: float | None = Field(default=0.5, gt=0)
@@ -51,6 +53,7 @@ class GateOptions(Options):
     max_lost: float | None = Field(default=0.5, ge=0, le=1)
     min_rows: int | None = Field(default=1, ge=0)
     max_rescore_drift: Annotated[float | None, Earlier(absent=0.5)] = Field(default=0.5, gt=0)
+    max_reversed: Annotated[float | None, Earlier(absent=0.05)] = Field(default=0.05, ge=0, le=1)
 
     @model_validator(mode="after")
     def _some_rate_is_accepted(self) -> GateOptions:

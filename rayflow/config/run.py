@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Annotated, Any, Literal
 
 from pydantic import (
@@ -57,12 +58,31 @@ class PromptOptions(Options):
         evaluation: held-out prompts for the final comparison. If unset, no win rate is measured.
         train_range: use only the usable training prompts from the first index up to, but not including, the second,
             such as [1000, 2000]. None uses all. `rounds.prompts_per_round` sets it for each round.
+        evaluation_fraction: in place of `evaluation`, hold this fraction of `train` out by hash. The run's stored
+            configuration has the result as a `hash_range` of each.
     """
 
     train: PromptSource
     validation: PromptSource | None = None
     evaluation: PromptSource | None = None
     train_range: Annotated[tuple[int, int] | None, Earlier(absent=None)] = None
+    evaluation_fraction: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0, lt=1)
+
+    @model_validator(mode="wrap")
+    @classmethod
+    def _held_out(cls, data: Any, validate: Callable[[Any], PromptOptions]) -> PromptOptions:
+        given = validate(data)
+        if given.evaluation_fraction is None:
+            return given
+        if given.evaluation is not None:
+            raise ValueError("has both evaluation and evaluation_fraction: remove one of them")
+        low, high = given.train.hash_range or (0.0, 1.0)
+        border = round(high - given.evaluation_fraction * (high - low), 12)
+        sources = {
+            "train": given.train.model_copy(update={"hash_range": (low, border)}),
+            "evaluation": given.train.model_copy(update={"hash_range": (border, high)}),
+        }
+        return given.model_copy(update=sources | {"evaluation_fraction": None})
 
     @field_validator("train_range")
     @classmethod

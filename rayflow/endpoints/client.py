@@ -27,6 +27,7 @@ from rayflow.endpoints.protocol import (
     read_usage,
     request_body,
     token_bounds,
+    truncation,
 )
 from rayflow.endpoints.scope import current_scope
 from rayflow.endpoints.usage import Usage
@@ -214,12 +215,15 @@ class Endpoint:
                 return reply
             answers, problem = self._read(reply, body)
             usage = read_usage(reply.content, body, answers, self.options.price)
-            kept = answers[: len(indices)] if body is asked else []
+            cut = truncation(reply.content, body)
+            kept = answers[: len(indices)] if body is asked and not cut else []
             kept = [replace(answer, usage=usage.share(len(kept))) for answer in kept]
             if call.journal is not None:  # before the release, after which the budget may stop the job
                 call.journal.store(self.source, call.key, indices[0], kept, usage)
         finally:
             call.meter.release(claim.id, usage, pause_s)
+        if cut and body is asked:
+            raise RewardError(f"the {self._what}'s server {cut}")
         if problem and body is asked:
             raise RewardError(
                 f"the {self._what}'s server gave {problem}: {self._http.excerpt(reply.content)}"

@@ -24,7 +24,6 @@ class Workaround(Enum):
 
 
 _COMPLAINTS = {
-    Workaround.ONE_ANSWER: r"(?<!\\)\bn\b|(?i:candidate)",
     Workaround.NO_SEED: r"(?i)seed",
     Workaround.MAX_COMPLETION_TOKENS: r"max_completion_tokens",
     Workaround.FEW_LOGPROBS: r"(?i)log_?probs",
@@ -52,13 +51,18 @@ def adapted(body: Body, workarounds: Collection[Workaround], fixed: Collection[s
 
 
 def workaround_for(rejection: str, body: Body, fixed: Collection[str]) -> Workaround | None:
-    """What to try after the server has rejected `body`: for the first parameter that its message names."""
+    """What to try after the server has rejected `body`: for the first parameter that its message names.
+
+    Where it names none, one answer for each request is tried: servers have many words for their limit on `n`.
+    """
     named = [
         (found.start(), workaround.value, workaround)
         for workaround, pattern in _COMPLAINTS.items()
         if (found := re.search(pattern, rejection)) and adapted(body, {workaround}, fixed) != body
     ]
-    return min(named)[2] if named else None
+    if named:
+        return min(named)[2]
+    return Workaround.ONE_ANSWER if adapted(body, {Workaround.ONE_ANSWER}, fixed) != body else None
 
 
 class RefusedParameterError(RewardError):
@@ -74,8 +78,6 @@ def explained(error: RequestRejectedError, body: Body) -> RewardError:
     said = error.rejection
     keys = (key for key in body if key not in ("model", "messages", "prompt", "tools", "max_tokens"))
     key = next((key for key in keys if re.search(rf"(?<!\\)\b{re.escape(key)}\b", said)), None)
-    if key is None or not re.search(
-        r"(?i)unsupported|not support|unrecognized|unknown|not permitted|not allowed", said
-    ):
+    if key is None:
         return RewardError(str(error))
     return RefusedParameterError(f"{error} To omit {key}, set extra: {{{key}: null}}.", key)

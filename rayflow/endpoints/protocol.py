@@ -15,6 +15,9 @@ from rayflow.runtime.http_client import Body
 
 SEEDS = 1 << 31
 """Servers take seeds of 31 bits."""
+_INPUT_COUNTS = ("prompt_tokens", "cache_read_input_tokens", "cache_creation_input_tokens")
+_SMALLEST_CONTEXT = 128
+"""A lower count of tokens is a placeholder, or leaves out cached ones."""
 FILTERED, BROKEN = "content_filter", "error"
 """Values of `finish_reason`."""
 _FINISH_REASONS = {
@@ -260,6 +263,27 @@ def read_usage(content: Any, body: Body, answers: Sequence[Answer], price: Price
         cost=price.of(prompt, completion, cached) if price else 0.0,
         unpriced_requests=int(price is None),
         estimated_requests=int(is_estimated),
+    )
+
+
+def truncation(content: Any, body: Body) -> str:
+    """How a response shows that the server has dropped a part of the input; "" if it does not."""
+    usage = content.get("usage") if isinstance(content, dict) else None
+    read = sum(_count(usage, key) for key in _INPUT_COUNTS)
+    # Templates may drop the reasoning of earlier turns.
+    given = (turn.get("content") for turn in body.get("messages", ()) if turn.get("role") != "assistant")
+    num_words = sum(len(text.split()) for text in (body.get("prompt"), *given) if isinstance(text, str))
+    # Ollama keeps exactly as many tokens as its context has, which is a power of two unless it was set otherwise.
+    is_full = (
+        read >= _SMALLEST_CONTEXT
+        and read.bit_count() == 1
+        and content.get("system_fingerprint") == "fp_ollama"
+    )
+    if not is_full and not _SMALLEST_CONTEXT <= read < num_words:
+        return ""
+    return (
+        f"truncated an input of {num_words:,} words to {read:,} tokens. Raise the server's context length; Ollama "
+        "reads it from OLLAMA_CONTEXT_LENGTH"
     )
 
 

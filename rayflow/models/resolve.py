@@ -478,14 +478,18 @@ def load_tokenizer(model: str) -> Any:
 def chat_template(model: str) -> str | None:
     """The text of a model's chat template, of several one behind the other; "" if it has none.
 
-    None where its folder is not here, such as of a model on the hub.
+    None where its tokenizer's files cannot be had, as when the Hub is unreachable.
     """
-    folder = small_files(model if is_hub_id(model) else tokenizer_source(model))
-    if not (folder / "tokenizer_config.json").exists():
+    source = tokenizer_source(model)
+    if file_of(source, "tokenizer_config.json") is None:
         return None
     texts = []
     patterns = ("tokenizer_config.json", "processor_config.json", *_TEMPLATES)
-    for path in sorted(each for pattern in patterns for each in folder.glob(pattern)):
+    if is_hub_id(source):
+        paths = [path for name in patterns if "*" not in name and (path := file_of(source, name))]
+    else:
+        paths = [each for pattern in patterns for each in small_files(source).glob(pattern)]
+    for path in sorted(paths):
         if path.suffix != ".json":
             texts.append(path.read_text(encoding="utf-8"))
             continue

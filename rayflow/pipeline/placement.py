@@ -7,15 +7,18 @@ a worker is on one machine.
 
 from __future__ import annotations
 
+import math
 import os
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
 from rayflow.config import NodeOptions, PoolOptions
+from rayflow.core.formatting import count
 from rayflow.errors import ConfigError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import ShardStage, Stage
 from rayflow.runtime.hardware import num_gpus
+from rayflow.runtime.native_libs import is_installed
 from rayflow.runtime.nvidia import why_none
 
 _UNIT = 10_000  # Ray counts resources in ten-thousandths
@@ -162,6 +165,21 @@ def gpus_at_once(plan: Plan, left: Collection[str]) -> Iterator[str]:
                 "Give them fewer workers or fractional GPUs (num_gpus: 0.5), or set compute.runner=local, "
                 "which runs them one after another."
             )
+
+
+def unused_gpus(plan: Plan) -> Iterator[str]:
+    """A warning where even the largest step leaves GPUs idle, of `compute.nodes` or of this machine."""
+    compute = plan.config.compute
+    have = sum(node.count * node.num_gpus for node in compute.nodes)
+    if not (compute.nodes or compute.address or os.environ.get("RAY_ADDRESS")) and is_installed("vllm"):
+        have = num_gpus()
+    asked = [[s.pool.most_workers * s.num_gpus for s in step if s.pool] for step in plan.steps]
+    used = math.ceil(max(map(sum, asked), default=0))
+    if used < have and compute.runner == "ray":
+        yield (
+            f"The job uses {f'at most {used}' if used else 'none'} of {count(have, 'GPU')}. Set num_gpus: 1 and "
+            f"num_workers in compute.sample, compute.reference and compute.train."
+        )
 
 
 OTHER_MACHINES = "set compute.address to a cluster"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import date, timedelta
 
 from rayflow.config import PromptSource
@@ -28,13 +28,15 @@ class Days:
         sources: by day, the newest first. An empty day has none.
         skipped: the earlier days that the night catches up on, in order; empty ones too.
         per_day: whether every day has data of its own, which adds to the table.
-        warnings: about days whose data stays unread.
+        warnings: about days whose data stays unread, or has changed since it was read.
+        sizes: by day, the bytes of its own data.
     """
 
     sources: dict[str, PromptSource]
     skipped: tuple[str, ...] = ()
     per_day: bool = False
     warnings: tuple[str, ...] = ()
+    sizes: dict[str, int | None] = field(default_factory=dict)
 
 
 def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_up: bool = True) -> Days:
@@ -47,18 +49,20 @@ def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_u
     _check_arrived(config.prompts.train, own, day)
     if config.refresh.missing != "keep":
         return Days({day: own})
+    sizes = {day: _size(config, day)}  # before the rows: a file that grows meanwhile is read again
     sources = {day: found} if (found := _with_rows(own)) else {}
     if own == config.prompts.train or not catch_up:
-        return Days(sources, per_day=own != config.prompts.train)
+        return Days(sources, per_day=own != config.prompts.train, sizes=sizes)
     skipped, absent, warnings = [], [], []
     on_hub = any(is_on_hub(part.path) for part in _leaves(own))
     last = max((each for each in folder.finished_days() if each < day), default=day)
-    for earlier in _open_days(folder, day, config.refresh.catch_up_days):
+    for earlier in _open_days(config, folder, day):
         source = for_date(config, earlier).prompts.train
         new = [part for part in _leaves(source) if part not in _leaves(own)]
         if not any(_exists(part, on_hub) for part in new):
             absent += [earlier] if earlier > last else []
             continue
+        sizes[earlier] = _size(config, earlier)
         try:
             found = _checked(_with_rows(source))
         except DataError as error:
@@ -68,6 +72,8 @@ def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_u
             continue
         sources |= {earlier: found} if found else {}
         skipped.append(earlier)
+    if grown := [each for each in (*skipped[::-1], day) if has_changed(config, folder, each)]:
+        warnings.append(f"The data of {listed(grown)} has changed since its refresh, and is read again.")
     if absent:
         warnings.append(f"No refresh has run for {listed(absent[::-1])}, and there is no data for it.")
     first = _before(day, config.refresh.catch_up_days)
@@ -76,7 +82,28 @@ def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_u
             f"The days after {last} and before {first} were skipped, and refresh.catch_up_days does not reach them. "
             "Raise it, or run each with --date."
         )
-    return Days(sources, tuple(reversed(skipped)), True, tuple(warnings))
+    return Days(sources, tuple(reversed(skipped)), True, tuple(warnings), sizes)
+
+
+def has_changed(config: RefreshConfig, folder: RefreshFolder, day: str) -> bool:
+    """Whether a finished day's own data has another size now, as a file does that was still being written."""
+    stored = folder.day_size(day)
+    return stored is not None and _size(config, day) not in (None, stored)
+
+
+def _size(config: RefreshConfig, day: str) -> int | None:
+    """None unless days add to the table with data of their own, which is there. Nothing is downloaded."""
+    parts = [part for part in _leaves(for_date(config, day).prompts.train) if not is_on_hub(part.path)]
+    places = [as_place(part.path).expanduser() for part in parts if part not in _leaves(config.prompts.train)]
+    if config.refresh.missing != "keep" or not places or not all(place.exists() for place in places):
+        return None
+    return sum(map(_bytes_in, places))
+
+
+def _bytes_in(place: Place) -> int:
+    if not place.is_dir():
+        return place.stat().st_size
+    return sum(_bytes_in(place / name) for name in names_in(place) if not name.startswith(("_", ".")))
 
 
 def _check_arrived(undated: PromptSource, own: PromptSource, day: str) -> None:
@@ -96,14 +123,18 @@ def listed(days: list[str] | tuple[str, ...]) -> str:
     return ", ".join(days) if len(days) <= 5 else f"{len(days)} days from {days[0]} to {days[-1]}"
 
 
-def _open_days(folder: RefreshFolder, day: str, window: int) -> list[str]:
+def _open_days(config: RefreshConfig, folder: RefreshFolder, day: str) -> list[str]:
     """The days since the table's first night that are neither done nor discarded, the newest first."""
     nights = {entry.date for entry in history.entries(folder, _RECENT_ENTRIES) if entry.date}
     first = min({day, *nights, *folder.finished_days(), *(name[:10] for name in names_in(folder.attempts))})
     discarded = {each for discard in folder.discarded().values() for each in discard["days"]}
-    candidates = (_before(day, back) for back in range(1, window + 1))
+    candidates = (_before(day, back) for back in range(1, config.refresh.catch_up_days + 1))
     return [
-        each for each in candidates if each >= first and each not in discarded and folder.day(each) is None
+        each
+        for each in candidates
+        if each >= first
+        and each not in discarded
+        and (folder.day(each) is None or has_changed(config, folder, each))
     ]
 
 

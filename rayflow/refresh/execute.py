@@ -16,7 +16,7 @@ from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.data import print_warnings
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan
-from rayflow.refresh.days import days_to_read, listed
+from rayflow.refresh.days import days_to_read, has_changed, listed
 from rayflow.refresh.folder import RefreshFolder, VersionRecord
 from rayflow.refresh.model.serving import INITIAL, Pointer
 from rayflow.refresh.report.page import RefreshOutcome, write_report
@@ -38,7 +38,7 @@ from rayflow.refresh.table.recipe import (
     whole_plan,
 )
 from rayflow.refresh.table.rescore import rescored_changes
-from rayflow.refresh.table.stored_samples import fill_samples, stored_rows
+from rayflow.refresh.table.stored_samples import fill_samples, stored_rows, with_policies
 from rayflow.report.page import FailureCount, failures_of
 from rayflow.sources.base import UNANSWERED
 from rayflow.sources.read import DROPPED
@@ -79,6 +79,9 @@ class Refresh:
         retry_failed: compute the prompts that failed, also if the day is done.
         recompute: compute the day's rows again, also if it is done.
         pointer: names the model that samples; None without `refresh.promote`.
+
+    Attributes:
+        edit: after `run`, a sentence on the user's code if it has changed since the last refresh.
     """
 
     def __init__(
@@ -93,6 +96,7 @@ class Refresh:
         self._retry_failed = retry_failed
         self._recompute = recompute
         self._reuses_samples = retry_failed
+        self.edit = ""
         self._undated = config
         self._pointer = pointer
         self.config = for_date(config, date).model_copy(update={"model": pointer.model} if pointer else {})
@@ -162,6 +166,7 @@ class Refresh:
                 return Outcome(True, version, already=True)
             code = self.checked_code(settings)
             code.store()
+            self.edit = code.summary
             if isinstance(self.folder.root, Bucket):
                 delete_probes(self.folder.root)
             self.table.create()
@@ -179,7 +184,8 @@ class Refresh:
 
     def done_version(self) -> int | None:
         """The day's version if nothing is to be done for the day; else None."""
-        return None if self._retry_failed or self._recompute else self.folder.day(self._date)
+        is_open = self._retry_failed or self._recompute or has_changed(self._undated, self.folder, self._date)
+        return None if is_open else self.folder.day(self._date)
 
     def say_later_edits(self) -> None:
         """Say if the user's code has been edited since the day was done."""
@@ -199,7 +205,7 @@ class Refresh:
             ConfigError: a day that is done cannot be retried.
         """
         code = CodeRevisions.of(self.folder.root, settings, self.config.on_code_change)
-        if not self._recompute and (version := self.folder.day(self._date)) is not None:
+        if self._retry_failed and (version := self.folder.day(self._date)) is not None:
             self._check_retry(version, recipe_of(code.settings))
         if told := code.checked():
             self._say(told)
@@ -273,7 +279,7 @@ class Refresh:
     def _finish_days(self, attempt: Attempt, version: int) -> None:
         """The night's own day last: while it is not done, a second call finishes the others."""
         for day in attempt.days:
-            self.folder.finish_day(day, version)
+            self.folder.finish_day(day, version, attempt.sizes.get(day))
 
     def _compute(self, attempt: Attempt, base: Base, plan: Plan) -> None:
         pipeline = Pipeline(plan, make_runner(plan.config), self._console)
@@ -281,7 +287,7 @@ class Refresh:
         retry_failed = self._retry_failed and plan.artifacts["sample"].exists
         if self._reuses_samples:
             pipeline.run(only=["prompts"])
-            if reused := fill_samples(plan, partial(stored_rows, attempt, base)):
+            if reused := fill_samples(plan, partial(stored_rows, attempt, base, self.request)):
                 self._console.print(f"The responses to {words.count(reused, 'prompt')} are reused.")
         pipeline.run(retry_failed=retry_failed)
         check_rows(plan.artifacts["prompts"].manifest().num_rows, attempt.num_todo)
@@ -298,6 +304,8 @@ class Refresh:
         rows = iter(())
         if plan is not None:
             rows = new_rows(plan.artifacts, attempt.contents(), attempt.recipe, self._date, attempt.name)
+            if earlier := attempt.earlier_policies():
+                rows = (with_policies(each, earlier) for each in rows)
         restored = attempt.restored()
         if restored:
             rows = chain(rows_of(self.table, self.folder.latest, restored), rows)
@@ -322,6 +330,8 @@ class Refresh:
             verifier=needs_of_reward(self.config).verifier,
             first_days=attempt.pending(),
             service=self._service(),
+            reward=attempt.settings["reward"],
+            has_earlier_policies=bool(attempt.earlier_policies()),
             rescore=partial(
                 rescored_changes, self.config, self.table, attempt=attempt.folder, console=self._console
             ),

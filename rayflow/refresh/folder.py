@@ -271,13 +271,22 @@ class RefreshFolder:
         path = self.days / f"{date}.json"
         return int(read_json(path)["version"]) if path.exists() else None
 
-    def finish_day(self, date: str, version: int) -> None:
-        """Nothing is left to do for a day. A day that was done gets a later version by a retry of failed prompts."""
-        path, data = self.days / f"{date}.json", {"version": version, "finished": time.time()}
+    def finish_day(self, date: str, version: int, size: int | None = None) -> None:
+        """Nothing is left to do for a day. A day that was done gets a later version by a retry of failed prompts.
+
+        `size` is that of the day's data in bytes, before it was read.
+        """
+        path = self.days / f"{date}.json"
+        data = {"version": version, "finished": time.time()} | ({} if size is None else {"size": size})
         if (before := self._stored_day(date)) is None:
             create_json(path, data)
-        elif before < version:
+        elif before < version or (before == version and size not in (None, self.day_size(date))):
             write_json(path, data)
+
+    def day_size(self, date: str) -> int | None:
+        """See `finish_day`; None where it was not stored."""
+        path = self.days / f"{date}.json"
+        return read_json(path).get("size") if path.exists() else None
 
     def finished_days(self) -> list[str]:
         """The days that have been done, ISO, in order."""

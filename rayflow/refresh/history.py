@@ -288,7 +288,8 @@ def _as_it_is(entry: Entry) -> Entry:
         return entry
     reason = (
         f"Process {entry.owner['pid']} on {entry.owner['host']} ended without a result, in the phase "
-        f"'{entry.phase}': it was killed, or its node was lost. The next refresh resumes its work."
+        f"'{entry.phase}': it was killed, or its node was lost. The next refresh resumes its work on the table. Its "
+        "training resumes too, unless new prompts have made a newer version to train on."
     )
     return replace(entry, status="killed", finished=entry.heartbeat, reasons=(reason,))
 

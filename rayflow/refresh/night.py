@@ -170,6 +170,8 @@ class Night:
             ask_cluster(self._config.compute)
             self._recorder.update(warnings=refresh.request.days.warnings)
             done = refresh.run()
+            if refresh.edit:
+                self._recorder.update(warnings=(*self.entry.warnings, refresh.edit))
         self._tell_of_table(done)
         if done.version is None:
             return None
@@ -245,6 +247,13 @@ class Night:
             training = Training(for_date(self._config, self._date), folder, version, pointer.model)
             is_trained_now, known = self._run_training(training), read_model(folder, version)
             result = judge_model(training.config, version, str(training.model), options)
+            if pointer.by == "rollback":
+                held = (
+                    "The model in service was rolled back, so new models wait for a person. To lift that, run "
+                    f"`rayflow table {folder.root} --promote-model --version N`: {version} is the new model, and "
+                    f"{pointer.version} the current one."
+                )
+                result = replace(result, status="held_back", reasons=(held, *result.reasons))
             if (
                 not is_trained_now
                 and known

@@ -32,6 +32,7 @@ from rayflow.refresh.model.serving import (
     put_in_service,
     required_pointer,
     serving_lease,
+    store_pointer,
     successor,
 )
 from rayflow.refresh.retention import is_model_removed
@@ -71,7 +72,7 @@ def promote_version(path: Location, version: int | None, console: Console = _QUI
         lease.check()
         folder.promote(version, by="hand", restores=record.restores)
         for day in _days_of(folder, record):
-            folder.finish_day(day, version)
+            folder.finish_day(day, version, Attempt(folder.attempts / record.attempt).sizes.get(day))
     return _done(folder, entry, console, f"Promoted version {version} manually.", table=_current(folder))
 
 
@@ -233,12 +234,19 @@ def _changing_model(
         yield change
         model, before = change.model, change.pointer
         assert model is not None
+        if model.version == before.version and (before.by, by) == ("rollback", "hand"):
+            store_pointer(folder, replace(before, by=by))
+            told = f"Model {model.version} stays in service. Refreshes may promote new models again."
+            change.entry = _done(folder, change.entry, console, told)
+            return
         if model.version == before.version:
             raise ConfigError(f"Model {model.version} is in service already. --deploy runs its hook again.")
         check_model_folder(model.location(folder))
         lease.check()
         pointer = put_in_service(folder, before, model, by)
         told = f"Model {pointer.version} is in service in place of model {before.version}: {pointer.model}"
+        if by == "rollback":
+            told += "\nNew models are held back until --promote-model names one of them, or this one."
         if not read_deployment(folder).is_due(pointer):
             change.entry = _done(folder, change.entry, console, told)
         elif deploys:

@@ -7,6 +7,9 @@ much.
 
 from __future__ import annotations
 
+import json
+import re
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -17,12 +20,13 @@ from rayflow.config import PromptSource, RunConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.core import formatting as words
 from rayflow.errors import RayflowError
-from rayflow.models.resolve import ADAPTER, base_of, is_hub_id
+from rayflow.models.resolve import ADAPTER, adapter_config, base_of, is_hub_id
 from rayflow.models.vllm.served_adapter import is_misread_by_vllm
 from rayflow.pipeline.plan import Plan
 from rayflow.report.benchmarks import benchmark_sections, benchmarks_markdown
 from rayflow.report.markdown import escape_markdown
 from rayflow.report.page import committed, data_name, model_name, replace_file
+from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.paths import Place
 
 FILE = "README.md"
@@ -91,9 +95,55 @@ def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[st
         f"---\n{yaml.safe_dump(header, sort_keys=False)}---\n\n# {config.name}\n\n"
         f"Trained with rayflow {__version__}.\n\n| | |\n|---|---|\n{rows}\n\n"
         f"## Scores\n\n{escape_markdown(scores)}\n{remarks}\n\n{benchmarks}"
+        f"{_prompting(config) if isinstance(config, RunConfig) else ''}"
         f"{_serving(folder) if is_adapter else ''}"
         f"## Settings\n\n```yaml\n{settings}```\n"
     )
+
+
+def _prompting(config: RunConfig) -> str:
+    """What a request must hold to look like the training prompts."""
+    source = config.prompts.train
+    templates = dict.fromkeys(each.prompt_template for each in (source, *source.mix))
+    kwargs = config.chat.template_kwargs
+    parts = [
+        ("It was trained with this system message. Send it with every request:", config.chat.system),
+        *(
+            ("Its user messages were made from this template, with a row's columns in braces:", t)
+            for t in templates
+        ),
+        ("Pass these `chat_template_kwargs`:", json.dumps(kwargs) if kwargs else None),
+    ]
+    text = "".join(f"{lead}\n\n{_fenced(value)}\n\n" for lead, value in parts if value)
+    return f"## Prompts\n\n{text}" if text else ""
+
+
+def _fenced(text: str) -> str:
+    fence = "`" * max([3, *(len(run) + 1 for run in re.findall("`+", text))])
+    return f"{fence}text\n{text}\n{fence}"
+
+
+def trained_model(plan: Plan) -> Place | None:
+    """The directory of a run's model; None before training, after its removal, or if the starting model won."""
+    trained = committed(plan).get("train") if isinstance(plan.config, RunConfig) else None
+    if trained is None or not trained.manifest().extra.get("num_steps"):
+        return None
+    return trained.folder / "model" if (trained.folder / "model").is_dir() else None
+
+
+def serve_command(model: Place) -> str:
+    """The command that serves a trained model or adapter on this machine."""
+    path = shlex.quote(str(model))
+    if isinstance(model, Bucket):
+        return "copy that directory to this machine, and run vllm serve DIRECTORY --host 127.0.0.1"
+    if (base := base_of(str(model))) is None:
+        return f"vllm serve {path} --host 127.0.0.1"
+    if _serving(model):
+        return f"rayflow merge {path} merged && vllm serve merged --host 127.0.0.1"
+    name, _, revision = base.partition("@") if is_hub_id(base) else (base, "", "")
+    rank = max(16, 1 << (adapter_config(str(model))["r"] - 1).bit_length())
+    options = f"{f' --revision {revision}' if revision else ''} --enable-lora --max-lora-rank {rank}"
+    return f"vllm serve {shlex.quote(name)}{options} --lora-modules trained={path} --host 127.0.0.1"
 
 
 def _serving(adapter: Place) -> str:

@@ -32,7 +32,7 @@ from rayflow.report.charts import mean_of
 from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
 from rayflow.report.gains import GainsSection, example_heading, gains_lead, gains_section, gains_summary
 from rayflow.report.method_name import method_name
-from rayflow.report.model_card import write_model_card
+from rayflow.report.model_card import serve_command, trained_model, write_model_card
 from rayflow.report.origins import OriginsSection, origins_notes, origins_section, origins_summary
 from rayflow.report.overlap import overlaps
 from rayflow.report.page import (
@@ -127,6 +127,7 @@ class ReportData(JobReport):
         position_bias: of a pairwise reward that reads both orders, by what its verdicts were for.
         notes: further remarks for the reader, one sentence or two each, plain text.
         not_part_of_run: sections that this kind of run does not have; the report passes over them.
+        model_path, serve: the trained model's directory, and the command that serves it; "" without a model.
         folder: the run's, as a command names it; "" if it is not known.
     """
 
@@ -152,6 +153,8 @@ class ReportData(JobReport):
     notes: tuple[str, ...] = ()
     not_part_of_run: tuple[str, ...] = ()
     folder: str = ""
+    model_path: str = ""
+    serve: str = ""
 
     @property
     def missing(self) -> tuple[str, ...]:
@@ -197,6 +200,7 @@ def collect(plan: Plan) -> ReportData:
     benchmarks = benchmark_sections(plan)
     unevaluated = () if "evaluate" in plan.stages else ("evaluation", "samples")
     pairs, needs = answered(plan) if evaluated else [], plan.method.reward_needs
+    model = trained_model(plan)
     topic_column = needs.guards.topic_column if needs.guards else None
     return ReportData(
         **job_facts(plan),
@@ -224,6 +228,8 @@ def collect(plan: Plan) -> ReportData:
         samples=samples_section(pairs, NUM_SAMPLES, config.seed) if evaluated else None,
         position_bias=tuple(position_biases_of(plan, done)),
         folder=str(config.root),
+        model_path=str(model or ""),
+        serve=serve_command(model) if model else "",
         notes=tuple(found.note for found in shared)
         + (_COMPARED if compared else ())
         + _legacy_notes(config.reward),
@@ -316,7 +322,8 @@ def typical_sample(data: ReportData) -> str:
             return math.inf
         return abs(sample.policy_reward - sample.baseline_reward - mean)
 
-    return _sample_text("A typical change:", min(data.samples.samples, key=distance))
+    changed = [each for each in data.samples.samples if each.policy_response != each.baseline_response]
+    return _sample_text("A typical change:", min(changed, key=distance)) if changed else ""
 
 
 def _sample_text(heading: str, chosen: Sample) -> str:

@@ -1,6 +1,6 @@
 """Installed packages that break what they meet, and that nothing here needs: kept from every process of a run.
 
-vLLM's CPU build asks for torchvision, torchaudio and torchcodec by name only, so `pip install "rayflow[cpu]"` takes
+vLLM's CPU build asks for torchvision, torchaudio and torchcodec by name only, so the extra `cpu` takes
 PyPI's, which are built for CUDA. transformers and vLLM import them where they find them, and die beside a CPU torch:
 "operator torchvision::nms does not exist". Where Python does not find them, both do without.
 """

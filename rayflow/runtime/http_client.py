@@ -183,7 +183,7 @@ class HttpClient:
             if reply.outcome is Outcome.ANSWERED:
                 return reply.content
             if reply.outcome is Outcome.REJECTED:
-                raise RequestRejectedError(f"the {self._what} answered {reply.summary}", reply.summary)
+                raise RequestRejectedError(f"the {self._what} answered {reply.summary}", reply.body)
             if reply.outcome is Outcome.FORBIDDEN or (
                 reply.outcome is Outcome.FAILED and retries.failures >= self._quick_retries
             ):

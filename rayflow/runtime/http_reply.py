@@ -57,6 +57,7 @@ class Reply:
         summary: the status and the beginning of the body, or the connection's error; without secrets.
         content: the parsed JSON of an answer, unchanged.
         retry_after_s: the wait that the server asks for.
+        body: of an error, at greater length: a gateway's wrapping may fill the summary.
         is_page: a 200 that is not JSON: a proxy's maintenance page, or the website behind a mistyped URL.
     """
 
@@ -65,6 +66,7 @@ class Reply:
     content: Any = None
     retry_after_s: float = 0.0
     is_page: bool = False
+    body: str = ""
 
 
 def read_reply(response: requests.Response, token: str) -> Reply:
@@ -82,7 +84,11 @@ def read_reply(response: requests.Response, token: str) -> Reply:
     note = " (not JSON)" if is_page else ""
     summary = f"{response.status_code} {response.reason}{note}: {body[:_EXCERPT]}".rstrip(": ")
     return Reply(
-        _outcome(status, body), summary, retry_after_s=_retry_after(response.headers), is_page=is_page
+        _outcome(status, body),
+        summary,
+        retry_after_s=_retry_after(response.headers),
+        is_page=is_page,
+        body=body,
     )
 
 
@@ -102,6 +108,8 @@ def _outcome(status: int, body: str) -> Outcome:
         return Outcome.NO_CREDIT
     if status in REFUSED or (status == 400 and _BAD_KEY.search(body)):
         return Outcome.REFUSED
+    if status == RATE_LIMITED and "too large" in body.lower():  # alone above the account's tokens per minute
+        return Outcome.REJECTED
     if status in BUSY:
         return Outcome.BUSY
     if status >= 500 or status == 424:  # 424 is TEI's failed inference

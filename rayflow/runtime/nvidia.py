@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from rayflow.core.formatting import count
+from rayflow.installation import install_command
 from rayflow.runtime.native_libs import is_installed
 
 LIBRARIES = Path("/usr/local/nvidia/lib64")
@@ -65,7 +66,7 @@ def why_unusable(driver: Driver) -> Trouble | None:
     if torch.version.cuda is None:
         return (
             f"{shown}, but torch {torch.__version__} is a CPU-only build.",
-            "bash cluster/install.sh gpu .venv-gpu, or pip install 'rayflow[gpu]' in a separate environment",
+            f"bash cluster/install.sh gpu .venv-gpu, or in a separate environment: {install_command('gpu')}",
         )
     least = _LEAST_DRIVER.get(int(torch.version.cuda.split(".")[0]), 0)
     if int(driver.version.split(".")[0]) < least:

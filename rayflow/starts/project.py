@@ -9,6 +9,8 @@ from string import Template
 from rayflow.config.reference.json_schema import json_schema_text
 from rayflow.config.yaml_reader import parse_yaml
 from rayflow.errors import ConfigError
+from rayflow.runtime.native_libs import is_installed
+from rayflow.starts.table import Table, fitted
 from rayflow.storage.bundled import provided
 from rayflow.storage.files import writing
 
@@ -29,30 +31,43 @@ _PROMPTS_OF = {"ensemble": "function", "chain": "math"}
 _ALIASES = {"rule": "function", "rubric": "judge"}
 _VERIFIERS = ("math", "code", "exact", "choice", "json_schema")
 """Starts that train with RAFT, as jobs/choosing.md advises: DPO on right against wrong responses can lower both."""
+_LONG = ("math", "code", "chain", "by_task")
+"""Starts whose right responses have steps or a program."""
 _RAFT = "{kind: sft}                # rejection sampling fine-tuning (RAFT) on the right responses; or dpo"
 _DPO = "{kind: dpo, gamma: 0.1}    # gamma is TRL's beta"
 _HEADING = f"""\
 # yaml-language-server: $schema={SCHEMA}
-# Edit this file and the sample prompts. Then, in this directory:
+# Edit this file. Then, in this directory:
 #   rayflow run {PROJECT} --dry-run    # check the settings and show the plan
 #   rayflow run {PROJECT}
 # `rayflow settings WORD` searches all settings.
-# Each line of a prompt file is one prompt: {{"prompt": ".."}}, or {{"messages": [..]}} as in the samples.
-# CSV, Parquet and Hub datasets work too: `rayflow data PATH` shows how their columns are read.
-
+"""
+_ABOUT_SAMPLES = """\
+# Each line of a prompt file is one prompt: {"messages": [..]} as in the samples, or {"question": ".."}.
+# CSV, Parquet and Hub datasets work too: `rayflow init --data PATH` writes a configuration for them.
 """
 
 
-def write_project(folder: Path, reward: str = "sentiment") -> list[str]:
-    """Write a commented configuration, its JSON Schema and sample prompts; returns the files' names.
+def write_project(
+    folder: Path, reward: str = "sentiment", table: Table | None = None
+) -> tuple[list[str], list[str]]:
+    """Write a commented configuration and its JSON Schema, with sample prompts or for the user's table.
+
+    Returns:
+        The files' names, and what to tell the user about the table.
 
     Raises:
-        ConfigError: one of the files is there already; nothing was written.
+        ConfigError: one of the files is there already, or the table does not fit; nothing was written.
     """
     name = re.sub(r"[^\w.-]+", "-", folder.absolute().name).strip("-.") or "mine"
-    reward = _ALIASES.get(reward, reward)
+    reward, told = _ALIASES.get(reward, reward), list[str]()
     files = _shipped(reward, name) if reward in _SHIPPED else _from_templates(reward, name)
-    files[PROJECT] = _HEADING + files[PROJECT]
+    if table is not None:
+        files = {name: text for name, text in files.items() if name not in (_TRAIN, _EVALUATION)}
+        files[PROJECT], told = fitted(files[PROJECT], table, reward, folder)
+    if is_installed("vllm"):  # the build for GPUs
+        files[PROJECT] = _on_one_gpu(files[PROJECT])
+    files[PROJECT] = _HEADING + ("" if table else _ABOUT_SAMPLES) + "\n" + files[PROJECT]
     there = [name for name in files if (folder / name).exists()]
     if there:
         raise ConfigError(f"{folder / there[0]} already exists. Name another directory, or move the file.")
@@ -61,7 +76,20 @@ def write_project(folder: Path, reward: str = "sentiment") -> list[str]:
         folder.mkdir(parents=True, exist_ok=True)
         for name, content in files.items():
             (folder / name).write_text(content, encoding="utf-8")
-    return list(files)
+    return list(files), told
+
+
+def _on_one_gpu(text: str) -> str:
+    """The compute block is the last one of every start."""
+    text = re.sub(
+        r"(?ms)^compute:\n.*",
+        lambda block: re.sub(r"(?m)^  (sample|reference|train):.*\n", "", block[0]),
+        text,
+    )
+    pools = {"sample": ", in_flight: 4", "reference": "", "train": ""}
+    return text + "".join(
+        f"  {name}: {{num_workers: 1, num_gpus: 1{more}}}\n" for name, more in pools.items()
+    )
 
 
 def _shipped(reward: str, name: str) -> dict[str, str]:
@@ -87,7 +115,9 @@ def _from_templates(reward: str, name: str) -> dict[str, str]:
     if reward in _WITH_FUNCTION:
         files["reward.py"] = _template("reward.py.txt")
     loss = _RAFT if reward in _VERIFIERS else _DPO
-    text = Template(_template(PROJECT)).substitute(name=name, reward=_template(f"{reward}.yaml"), loss=loss)
+    text = Template(_template(PROJECT)).substitute(
+        name=name, reward=_template(f"{reward}.yaml"), loss=loss, max_tokens=1024 if reward in _LONG else 192
+    )
     return files | {PROJECT: text}
 
 

@@ -87,6 +87,9 @@ def use_legacy_tokenizer_keys(directory: Path, tokenizer: Any) -> None:
     if not path.is_file() or not (directory / "tokenizer.json").is_file():
         return
     saved = json.loads(path.read_text(encoding="utf-8"))
+    # Ollama reads the template only here. With several named ones, this is the default.
+    if (template := directory / "chat_template.jinja").is_file():
+        saved["chat_template"] = template.read_text(encoding="utf-8")
     if isinstance(saved.get("extra_special_tokens"), list):
         saved["additional_special_tokens"] = saved.pop("extra_special_tokens")
     if named := saved.get("model_specific_special_tokens"):

@@ -315,8 +315,10 @@ def _is_graded(groups: list[Group], right_reward: float) -> bool:
         return binary == 1
     # A verifier gives a reason for every response that is not right.
     is_explained = all(reason for reward, reason in rewards if reward < RIGHT_REWARD - TOLERANCE)
+    # Zeros alone say nothing: a sentiment score is 0 for every neutral text.
+    is_ever_right = any(abs(reward - RIGHT_REWARD) <= TOLERANCE for reward, _ in rewards)
     return all(reward <= RIGHT_REWARD + TOLERANCE for reward, _ in rewards) and (
-        is_explained or binary >= 0.5
+        is_explained or binary == 1 or (binary >= 0.5 and is_ever_right)
     )
 
 

@@ -47,7 +47,11 @@ def rewards(tiny_model, tmp_path_factory):
         "ranker": {"kind": "ranker", "model": tiny_model},
         "judge": {"kind": "judge", "judge": judge, "min_label_mass": 1e-9},
         "ensemble": {"kind": "ensemble", "members": [{"name": each, "reward": classifier} for each in "ab"]},
-        "chain": {"kind": "chain", "members": [{"reward": {"kind": "exact"}}, {"reward": classifier}]},
+        "chain": {
+            "kind": "chain",
+            "rejected_reward": -99,
+            "members": [{"reward": {"kind": "exact"}}, {"reward": classifier}],
+        },
         "by_task": {"kind": "by_task", "column": "answer", "tasks": {"a": classifier}},
         "plug-in": {"kind": f"{__name__}:Forgetful"},
     }
@@ -92,9 +96,9 @@ PAIRS = {"select": "all", "pair": "best_worst", "train": {"precision": "float32"
 def test_every_step_ends_without_a_model(kind, rewards, alive, settings, tiny_model, tmp_path, monkeypatch):
     after, run_shards, train = {}, LocalRunner.run_shards, LocalRunner.train
 
-    def one_by_one(self, workers, *arguments):
+    def one_by_one(self, workers, shards, check):
         for worker in workers:
-            run_shards(self, [worker], *arguments)
+            run_shards(self, [worker], shards, check)
             if worker.stage.models or "score" in worker.stage.name:
                 after[worker.stage.name] = alive()
 

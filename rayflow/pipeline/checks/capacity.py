@@ -47,7 +47,7 @@ from rayflow.pipeline.checks.training_plan import (
     smaller_training,
     validation_bytes,
 )
-from rayflow.pipeline.placement import gpus_at_once, hosts, machine
+from rayflow.pipeline.placement import gpus_at_once, hosts, machine, unused_gpus
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Resources, ShardStage, Stage, read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
@@ -601,7 +601,7 @@ def print_needs(plan: Plan, found: list[Need], console: Console) -> None:
         if need.gpus and need.room is not None and need.least <= need.room < need.likely:
             told = f"{need.stage} may run out of memory. {need.remedy}."
             console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
-    for told in (*_warnings(found), *gpus_at_once(plan, [need.stage for need in found])):
+    for told in (*_warnings(found), *gpus_at_once(plan, [need.stage for need in found]), *unused_gpus(plan)):
         console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True, highlight=False)
     _warn_of_disk(plan, sum(need.disk for need in found), console)
 

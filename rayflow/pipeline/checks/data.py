@@ -27,6 +27,7 @@ from rayflow.models.chat.template import (
     response_token_ids,
 )
 from rayflow.models.resolve import chat_template, context_length, load_tokenizer, resolve_model
+from rayflow.pipeline.checks.lengths import short_responses
 from rayflow.pipeline.checks.tokenization import tokenization_notes
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
@@ -63,6 +64,7 @@ class Looked:
         has_reward: whether a reward scores responses to its prompts.
         stale: the stage that an earlier version has stored without columns that a reward reads; else "".
         notes: what the dry run says about the rewards' use of its columns.
+        truncations: see `short_responses`.
     """
 
     source: PromptSource
@@ -73,10 +75,11 @@ class Looked:
     has_reward: bool = False
     stale: str = ""
     notes: tuple[str, ...] = ()
+    truncations: tuple[str, ...] = ()
 
     def warnings(self) -> list[str]:
         """What may have been meant otherwise, beginning with the source's name."""
-        told = self.survey.warnings(self.rewarded)
+        told = [*self.survey.warnings(self.rewarded), *self.truncations]
         told += self.survey.ignored_checks(self.rewarded) if self.has_reward else []
         if self.stale:
             told.append(
@@ -138,6 +141,8 @@ def look_at(plan: Plan) -> list[Looked]:
             example = next((seen.examples[reason] for reason in seen.refused), "")
             where = "" if seen.is_whole else f" in its first {seen.num_rows:,} rows"
             raise no_prompts(stage.source, seen.num_refused, example, where)
+        if name == "prompts" and isinstance(plan.config, RunConfig):
+            looked = replace(looked, truncations=tuple(short_responses(plan.config, seen.first)))
         found.append(looked)
     return found
 
@@ -197,7 +202,7 @@ def explain(source: PromptSource, model: str | None, console: Console) -> None:
         console: for the person who asks.
 
     Raises:
-        DataError: a file cannot be read.
+        DataError: a file cannot be read, or has no usable row.
     """
     found = survey(lambda look: read(source, look=look))
     looked = Looked(source, found, "" if model is None else resolve_model(model), ChatOptions())
@@ -205,6 +210,8 @@ def explain(source: PromptSource, model: str | None, console: Console) -> None:
     _say(found.sentences(), console)
     print_samples(found.samples, model, looked.chat, console)
     print_warnings([looked], console)
+    if not found.kinds:
+        raise DataError(f"{source.name} has no usable row.")
 
 
 def print_warnings(looked: Sequence[Looked], console: Console) -> None:

@@ -12,6 +12,7 @@ from dataclasses import replace
 from rayflow.config import RunConfig
 from rayflow.core.formatting import count
 from rayflow.core.options import build
+from rayflow.installation import install_command
 from rayflow.losses.base import needs
 from rayflow.models.device_map import bytes_over
 from rayflow.pipeline.stages.validation import reward_bytes
@@ -102,5 +103,5 @@ def missing_kernels(size: ModelSize) -> Iterator[str]:
     if size.activations.has_fused_kernels and not has_fla():
         yield (
             "flash-linear-attention is not installed here. Without it on the GPU workers, this model's linear "
-            "attention is much slower and takes more memory. Install it with: pip install 'rayflow[gpu]'"
+            f"attention is much slower and takes more memory. Install it with: {install_command('gpu')}"
         )

@@ -49,6 +49,7 @@ from rayflow.storage.paths import Place, delete
 NEW, PROMPT, COLUMNS = "new", "prompt", "columns"
 HELD_BACK, ROLLED_BACK, RECOMPUTE = "held back", "rolled back", "recompute"
 TODO, PENDING = "todo.jsonl", "pending.txt"
+EARLIER = "earlier-policies.json"
 FILES = ("carried.txt", "restored.txt", TODO, PENDING, "dropped.jsonl")
 """What a decision is written to, beside plan.json; only TODO and PENDING are read once its attempt is done."""
 
@@ -160,7 +161,7 @@ class Changes:
         self._promoted = self._head
         if base.latest != base.head:
             self._promoted = known_rows(base.table, base.latest, recipe, self._columns, earlier)
-        self._resampled = _oldest_off_policy(self._promoted, request.resample)
+        self._resampled = oldest_off_policy(self._promoted, request.resample)
         self._first_days = base.maker.pending() if base.maker and base.latest != base.head else {}
         self._own_ids: set[str] = set()
         self._undone_ids: set[str] = set()
@@ -206,6 +207,7 @@ class Changes:
             )
         data: dict[str, Any] = {"identity": identity, "settings": settings, "counts": self._counts()}
         data["days"] = [*self._request.days.skipped, self._request.date]
+        data["sizes"] = self._request.days.sizes
         write_json(self._folder / "plan.json", data)
         return data
 
@@ -337,7 +339,7 @@ def known_rows(
     return known
 
 
-def _oldest_off_policy(rows: Known, fraction: float) -> set[str]:
+def oldest_off_policy(rows: Known, fraction: float) -> set[str]:
     """Up to this fraction of all rows: the oldest of those that an earlier model sampled."""
     if not fraction:
         return set()
@@ -437,6 +439,15 @@ class Attempt:
     def days(self) -> list[str]:
         """The days whose data it has read."""
         return self._planned.get("days", [self.name[:10]])
+
+    @property
+    def sizes(self) -> dict[str, int | None]:
+        """By day, the bytes of its data when it was read."""
+        return (self.plan or {}).get("sizes", {})
+
+    def earlier_policies(self) -> dict[str, str]:
+        """By prompt id, the model that sampled its reused responses, where that is not today's."""
+        return read_json(path) if (path := self.folder / EARLIER).exists() else {}
 
     def pending(self) -> dict[str, str]:
         """By prompt id, the day on which it was first computed; empty where the file is gone."""

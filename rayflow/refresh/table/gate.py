@@ -57,6 +57,8 @@ class Evidence:
         service: None without `refresh.promote`.
         has_carried: whether the version has rows of the last promoted one.
         rescored: how far the rewards of promoted responses have changed, in standard deviations; None if not checked.
+        reversed: the fraction of their pairs that a changed reward orders the other way; None if not checked.
+        reward_edited: whether only the reward's code has changed, and none of its settings.
     """
 
     whole: Measures
@@ -74,6 +76,8 @@ class Evidence:
     service: Service | None = None
     has_carried: bool = False
     rescored: Mean | None = None
+    reversed: Mean | None = None
+    reward_edited: bool = False
 
     @property
     def scopes(self) -> dict[str, Measures]:
@@ -118,6 +122,7 @@ def judge(options: GateOptions, seen: Evidence) -> list[Verdict]:
         *_counts(options, seen),
         *_levels(options, seen),
         *_rescoring(options, seen),
+        *_reordering(options, seen),
         *_drifts(options, seen),
     ]
 
@@ -174,6 +179,20 @@ def _rescoring(options: GateOptions, seen: Evidence) -> Iterator[Verdict]:
     # The difference of a single prompt is no estimate, but it is a difference.
     noise = Z * found.error if math.isfinite(found.error) else 0.0
     yield _verdict("max_rescore_drift", "whole", found.value, limit, noise, reason)
+
+
+def _reordering(options: GateOptions, seen: Evidence) -> Iterator[Verdict]:
+    """Whether a changed reward still prefers what it preferred. Other settings are meant to change some of that."""
+    found, limit = seen.reversed, options.max_reversed
+    if found is None or limit is None or math.isnan(found.value):
+        return
+    reason = (
+        f"The reward's {'code was edited' if seen.reward_edited else 'settings have changed'}, and it now reverses "
+        f"{words.percent(found.value)} of the preferences in version {seen.version}"
+    )
+    noise = Z * found.error if math.isfinite(found.error) else 0.0
+    limit = limit if seen.reward_edited else max(limit, 0.5)
+    yield _verdict("max_reversed", "whole", found.value, limit, noise, reason, "share")
 
 
 def _drifts(options: GateOptions, seen: Evidence) -> Iterator[Verdict]:
@@ -295,7 +314,9 @@ class AttemptFacts:
         verifier: whether the reward is one (see `measure`).
         first_days: by prompt id, the day on which an unpromoted row was first computed.
         service: see `Evidence`.
-        rescore: scores some rows of a version again, and returns each prompt's mean absolute change.
+        rescore: scores some rows of a version again; see `rescored_changes`.
+        reward: what the recipe's reward is made of.
+        has_earlier_policies: whether it has scored the responses of earlier models again.
     """
 
     wanted: int
@@ -305,6 +326,8 @@ class AttemptFacts:
     first_days: Mapping[str, str] = field(default_factory=dict)
     service: Service | None = None
     rescore: Callable[[int], np.ndarray] | None = None
+    reward: Mapping[str, Any] = field(default_factory=dict)
+    has_earlier_policies: bool = False
 
 
 @dataclass(frozen=True, eq=False)
@@ -365,7 +388,8 @@ def examine(
         drawn = {name: compare(name, (rows, whole), (old, before)) for name in ("rewards", "num_tokens")}
         new = rows.among("attempt", sorted(rows.attempts() - old.attempts()))
         fresh, last = measure(new(), tried.verifier), Recipe(**baseline.recipe)
-        peers, policy = (old, last.policy) if tried.service is None else _peers(old, tried.recipe, last)
+        is_like_old = tried.service is None or tried.has_earlier_policies
+        peers, policy = (old, last.policy) if is_like_old else _peers(old, tried.recipe, last)
         reference = (peers, before if peers is old else measure(peers()))
         scopes = {"whole": (rows, whole), "fresh": (new, fresh), **days}
         evidence = replace(
@@ -386,8 +410,20 @@ def examine(
             has_carried=fresh.rows < whole.rows,
         )
         if tried.rescore is not None and _needs_rescoring(options, evidence):
-            changes = tried.rescore(baseline.version) / _unit(reference[1])
+            changes = tried.rescore(baseline.version)[:, 0] / _unit(reference[1])
             evidence = replace(evidence, rescored=mean_of(changes))
+        elif (
+            tried.rescore is not None
+            and evidence.reward_changed
+            and options.max_reversed is not None
+            and before.rows
+        ):
+            shares, stored = (
+                tried.rescore(baseline.version)[:, 1],
+                (baseline.settings or {}).get("reward", {}),
+            )
+            is_edit = stored.get("score") == tried.reward.get("score")
+            evidence = replace(evidence, reversed=mean_of(shares[~np.isnan(shares)]), reward_edited=is_edit)
     shown = {name: each["whole"].coarse() if each else None for name, each in drawn.items()}
     return Findings(evidence, tuple(judge(options, evidence)), shown["rewards"], shown["num_tokens"])
 

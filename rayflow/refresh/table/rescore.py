@@ -35,7 +35,7 @@ DIRECTORY = "rescore"
 def rescored_changes(
     config: RefreshConfig, table: PreferenceTable, version: int, attempt: Place, console: Console
 ) -> np.ndarray:
-    """[prompts] the mean absolute change of a prompt's rewards, for the newest rows of a version.
+    """[prompts, 2] for a version's newest rows: the mean absolute change of the rewards, and `reversed_share`.
 
     Prompts that can no longer be scored are left out.
     """
@@ -63,9 +63,16 @@ def rescored_changes(
     for index in each_shard([scores]) if scores.committed else ():
         for scored in read_rows([scores], index, Scores):
             stored = np.array(rows[scored.prompt_id]["rewards"][: len(scored.rewards)])
-            changes.append(np.abs(scored.rewards[: len(stored)] - stored).mean())
+            now = scored.rewards[: len(stored)]
+            changes.append((np.abs(now - stored).mean(), reversed_share(stored, now)))
     delete(directory)
-    return np.array(changes)
+    return np.array(changes).reshape(-1, 2)
+
+
+def reversed_share(before: np.ndarray, after: np.ndarray) -> float:
+    """Of the pairs of responses whose rewards differed, the fraction in the opposite order now; NaN without any."""
+    was, now = (np.sign(each[:, None] - each) for each in (before, after))
+    return float((was * now < 0).sum() / np.count_nonzero(was)) if was.any() else np.nan
 
 
 def _newest_rows(table: PreferenceTable, version: int) -> Iterator[dict[str, Any]]:

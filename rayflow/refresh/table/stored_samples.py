@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import fields
+from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +22,10 @@ from rayflow.pipeline.plan import Plan, stored_stages
 from rayflow.pipeline.retry.patch import begin_retry, outdated_rows, prompt_ids, set_outdated_rows
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.stages.sample import SampleStage
-from rayflow.refresh.table.changes import Attempt, Base
+from rayflow.refresh.table.changes import EARLIER, Attempt, Base, Request, known_rows, oldest_off_policy
 from rayflow.refresh.table.recipe import Recipe
 from rayflow.storage.artifact import Artifact, as_written
+from rayflow.storage.files import write_json
 from rayflow.storage.paths import names_in, scratch
 
 SAMPLE_COLUMNS = ("prompt_id", "responses", "logprobs", "finish_reasons", "seed", "thoughts", "num_tokens")
@@ -72,21 +73,38 @@ def fill_samples(plan: Plan, rows_for: Callable[[SampleStage, set[str]], Iterabl
     return len(places)
 
 
-def stored_rows(attempt: Attempt, base: Base, stage: SampleStage, wanted: set[str]) -> Iterator[list[Any]]:
-    """Batches of rows that today's policy and sampling settings made. Each of `wanted` is taken once."""
-    left = set(wanted)
+def stored_rows(
+    attempt: Attempt, base: Base, request: Request, stage: SampleStage, wanted: set[str]
+) -> Iterator[list[Any]]:
+    """Batches of rows that today's sampling settings made, with today's policy or one that was in service before.
+
+    Each of `wanted` is taken once.
+    """
+    left, recipe, earlier = set(wanted), attempt.recipe, attempt.earlier_policies()
+    known = (
+        known_rows(base.table, base.latest, recipe, (), request.earlier_policies) if request.resample else {}
+    )
+    resampled = oldest_off_policy(known, request.resample)
+
+    def is_reusable(row: dict[str, Any]) -> bool:
+        made_by = _recipe(row)
+        if made_by.identity()["policy"] in request.earlier_policies and row["prompt_id"] not in resampled:
+            made_by = replace(made_by, policy=recipe.policy)
+        return row["prompt_id"] in left and _samples_alike(recipe, made_by)
+
     rows: list[Any]
     for version in base.reusable if left else ():
         # A night's prompts are few beside the table's, and a row costs far more as Python objects.
         is_left = pc.field("prompt_id").isin(pa.array(list(left), pa.string()))
-        for batch in base.table.batches(version, [*SAMPLE_COLUMNS, *attempt.recipe.to_dict()], is_left):
-            rows = [
-                candidates_of(row, stage)
-                for row in batch.to_pylist()
-                if row["prompt_id"] in left and _samples_alike(attempt.recipe, _recipe(row))
-            ]
-            left -= {row.prompt_id for row in rows}
-            yield from filter(None, [rows])
+        for batch in base.table.batches(version, [*SAMPLE_COLUMNS, *recipe.to_dict()], is_left):
+            rows = list(filter(is_reusable, batch.to_pylist()))
+            earlier |= {
+                row["prompt_id"]: row["policy"] for row in rows if not _samples_alike(recipe, _recipe(row))
+            }
+            left -= {row["prompt_id"] for row in rows}
+            yield from filter(None, [[candidates_of(row, stage) for row in rows]])
+    if earlier:
+        write_json(attempt.folder / EARLIER, earlier)
     for artifact in () if base.is_suspect else _earlier_samples(attempt):
         for index in sorted(artifact.shards.committed()) if left else ():
             rows = [
@@ -96,12 +114,20 @@ def stored_rows(attempt: Attempt, base: Base, stage: SampleStage, wanted: set[st
             yield from filter(None, [rows])
 
 
+def with_policies(rows: pa.Table, policies: dict[str, str]) -> pa.Table:
+    """A table's new rows, in which reused responses name the model that has sampled them."""
+    pairs = zip(rows.column("prompt_id").to_pylist(), rows.column("policy").to_pylist(), strict=True)
+    column = pa.array([policies.get(key, today) for key, today in pairs], pa.string())
+    return rows.set_column(rows.schema.get_field_index("policy"), rows.schema.field("policy"), column)
+
+
 def _earlier_samples(attempt: Attempt) -> Iterator[Artifact]:
     """The sample stages that retention has kept: those of failed rows, and of attempts that were given up."""
     for name in sorted(names_in(attempt.folder.parent), reverse=True):
         other = Attempt(attempt.folder.parent / name)
         stages = stored_stages(other.run).get("sample") if other.name != attempt.name else None
-        if stages and other.plan is not None and _samples_alike(attempt.recipe, other.recipe):
+        is_alike = stages and other.plan is not None and _samples_alike(attempt.recipe, other.recipe)
+        if stages and is_alike and not other.earlier_policies():
             yield Artifact(stages[-1])
 
 

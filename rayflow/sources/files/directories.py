@@ -57,6 +57,12 @@ def data_in(path: Place, files: Iterable[PurePath], split: str | None) -> list[P
     return [folder / name for name in data_among(names, path, None if own else split, is_of_one=own)]
 
 
+def is_data(name: PurePath) -> bool:
+    """Whether a file may hold rows, by its path in its folder."""
+    is_hidden = any(part.startswith(".") for part in name.parts)
+    return bool(form_of(name.name)) and not _ABOUT.fullmatch(name.name) and not is_hidden
+
+
 def data_among(
     names: Iterable[PurePath], where: object, split: str | None, is_of_one: bool = False
 ) -> list[PurePath]:
@@ -71,8 +77,7 @@ def data_among(
     Raises:
         DataError: see `files_of`.
     """
-    known = [name for name in names if form_of(name.name) and not _ABOUT.fullmatch(name.name)]
-    known = sorted(name for name in known if not any(part.startswith(".") for part in name.parts))
+    known = sorted(filter(is_data, names))
     group = next((forms for forms in _IN_FOLDERS if any(form_of(name.name) in forms for name in known)), ())
     found = [name for name in known if form_of(name.name) in group]
     if split:

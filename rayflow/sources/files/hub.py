@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Any
 import yaml
 
 from rayflow.errors import DataError, MissingPackageError
-from rayflow.sources.files.directories import data_among
+from rayflow.sources.files.directories import data_among, is_data
 from rayflow.sources.files.patterns import matching_files
+from rayflow.sources.files.splits import hub_split
 from rayflow.sources.files.suffixes import FORMS, PACKED, form_of
 from rayflow.storage.bounded_yaml import BoundedLoader
 from rayflow.storage.bundled import provided
@@ -118,7 +119,10 @@ def _by_names(name: str, files: Sequence[str], config: str | None, split: str | 
         raise DataError(
             f"'{name}' on the Hub has several configurations: set 'config' to one of {', '.join(folders)}."
         )
-    return list(map(str, data_among(paths, f"{name} on the Hub", split)))
+    where = f"{name} on the Hub"
+    if split and (own := hub_split([path for path in paths if is_data(path)], split)):
+        return list(map(str, data_among(own, where, None, is_of_one=True)))
+    return list(map(str, data_among(paths, where, split)))
 
 
 def _patterns(

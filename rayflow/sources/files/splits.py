@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import PurePath
 from typing import Any
 
@@ -18,6 +18,36 @@ _SPLIT = re.compile(
 _IS_HELD_OUT = re.compile(rf"({_HELD_OUT})\d?([-_. ]|$)", re.IGNORECASE)
 _PART = re.compile(r"-\d+-of-\d+$")
 """Behind the name of a split that lies in several files."""
+_HUB_KEYWORDS = {
+    "train": "train|training",
+    "validation": "validation|valid|dev|val",
+    "test": "test|testing|eval|evaluation",
+}
+_HUB_SHARD = re.compile(r"data/(?P<split>[^/]+?)-\d{5}-of-\d{5}[^/]*")
+
+
+def hub_split(files: Sequence[PurePath], split: str) -> list[PurePath]:
+    """A split's files in a Hub dataset without a card's list, as the `datasets` library finds them.
+
+    The first rule that matches any file decides: names of shards, of directories, or of files. Else all are `train`.
+    """
+    shards = {file: found["split"] for file in files if (found := _HUB_SHARD.fullmatch(file.as_posix()))}
+    if shards:
+        return [file for file, name in shards.items() if name == split]
+    for parts in (slice(None, -1), slice(-1, None)):
+        by_split = {
+            name: [
+                file
+                for file in files
+                if any(
+                    re.search(rf"(^|[-._ 0-9])({keywords})([-._ 0-9]|$)", part) for part in file.parts[parts]
+                )
+            ]
+            for name, keywords in _HUB_KEYWORDS.items()
+        }
+        if any(by_split.values()):
+            return by_split.get(split, [])
+    return list(files) if split == "train" else []
 
 
 def is_of_split(file: PurePath, split: str) -> bool:

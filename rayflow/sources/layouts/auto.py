@@ -6,8 +6,8 @@ layout reads, the error says what to do with them.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable
+from difflib import get_close_matches
 from typing import Any
 
 from rayflow.core.options import KindOptions
@@ -67,10 +67,20 @@ def detect(row: dict[str, Any]) -> Layout:
         return layout
     if todo := _what_to_do(row):
         raise RowError(UNKNOWN_LAYOUT, f"has {', '.join(map(str, row))}, which fits no layout: {todo}")
-    known = {kind: resolve("layout", kind) for kind in FAMILIES["layout"]}
-    wants = "; ".join(f"{kind}: {layout.wants}" for kind, layout in known.items() if kind != "auto")
-    found = holdings(row, ["prompt", "messages", "chosen", "rejected", "responses", "summaries"])
-    raise RowError(UNKNOWN_LAYOUT, f"{found}, which fits no layout. Expected columns by layout: {wants}")
+    usual = ["prompt", "messages", "chosen", "rejected", "responses", "summaries"]
+    if any(get_close_matches(str(name), usual, cutoff=0.85) for name in row):
+        known = {kind: resolve("layout", kind) for kind in FAMILIES["layout"]}
+        wants = "; ".join(f"{kind}: {layout.wants}" for kind, layout in known.items() if kind != "auto")
+        raise RowError(
+            UNKNOWN_LAYOUT,
+            f"{holdings(row, usual)}, which fits no layout. Expected columns by layout: {wants}",
+        )
+    longest = max(row, key=lambda name: len(str(row[name])), default="COLUMN")
+    raise RowError(
+        UNKNOWN_LAYOUT,
+        f"has {', '.join(map(str, row))}, and none of them is known as a prompt. Build the user's message from them: "
+        f'set prompt_template next to path, such as "Classify: {{{longest}}}"',
+    )
 
 
 def _fitting(row: dict[str, Any]) -> Layout | None:
@@ -90,9 +100,8 @@ def _what_to_do(row: dict[str, Any]) -> str:
     if any(len(str(name).split()) > 3 for name in row):
         return "the first line of a table must name its columns, such as prompt and target"
     if isinstance(row.get("text"), str):
-        names = {"text": "prompt"}
         return (
-            "split each 'text' into 'prompt' and 'target' or, if it is only the prompt, rename 'text' to "
-            f"'prompt', for example with rename_columns({json.dumps(names)}) in the datasets library"
+            'set prompt_template next to path, such as "Classify: {text}". If each text holds a response too, split '
+            "it into 'prompt' and 'target'"
         )
     return ""

@@ -13,8 +13,8 @@ prompts:
 sample:
   num_candidates: 16
   temperature: 0.8
-  max_tokens: 192
-  engine: {kind: vllm, max_model_len: 1024}
+  max_tokens: $max_tokens    # a verifier gives 0 to a truncated response; reasoning models need thousands
+  engine: {kind: vllm, max_model_len: 4096}    # prompt and response together
 
 $reward
 train:
