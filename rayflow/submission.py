@@ -288,7 +288,7 @@ def _check_part(config: JobConfig, options: SubmitOptions) -> None:
             f"--until and --job work on one round, and this configuration has {config.rounds.num}. Submit the "
             "full run, or set rounds.num=1."
         )
-    samples = config.source == "sampled"
+    samples = config.selects
     evaluates = config.prompts.evaluation is not None or bool(config.evaluate.benchmarks)
     if (part in ("sample", "score") and not samples) or (part == "evaluate" and not evaluates):
         why = f"its source is '{config.source}'" if part != "evaluate" else "it has no prompts.evaluation"

@@ -56,6 +56,26 @@ def default_method(data: dict[str, Any]) -> dict[str, Any]:
     }
 
 
+def given_method(data: dict[str, Any]) -> dict[str, Any]:
+    """The same for `source: given`, where a prompt has few responses, and the rewards' scale is unknown.
+
+    Raises:
+        ValueError: the loss would imitate the failures too.
+    """
+    loss = _loss(data.get("train"))
+    wanted = None if loss is None else needs(loss)
+    if wanted is not None and wanted.imitates and data.get("select") is None:
+        raise ValueError(
+            "source 'given' with a loss that imitates needs select: set select.min_reward to the lowest reward of a "
+            "good response, or select: all to imitate the failures too"
+        )
+    pair = "best_worst" if wanted is None or wanted.unit == "pairs" else "none"
+    return {
+        "select": _with_default("selection", data.get("select"), {"kind": "all"}),
+        "pair": _with_default("pairing", data.get("pair"), {"kind": pair}),
+    }
+
+
 def _kind(block: Any) -> Any:
     if isinstance(block, KindOptions):
         return block.kind

@@ -197,9 +197,10 @@ class RefreshConfig(RunConfig):
 
     @model_validator(mode="after")
     def _samples_once(self) -> RefreshConfig:
-        if self.source != "sampled":
+        if not self.selects:
             raise ValueError(
-                f"a refresh samples its responses: source '{self.source}' uses the dataset's responses"
+                f"a refresh samples its responses: source '{self.source}' uses the dataset's responses as they are. "
+                "To select among them, set source: given"
             )
         if self.rounds.num != 1:
             raise ValueError("a refresh has one round: remove rounds")

@@ -18,7 +18,7 @@ from pydantic import (
 )
 
 from rayflow.config.benchmarks import Benchmarks
-from rayflow.config.default_method import default_method
+from rayflow.config.default_method import default_method, given_method
 from rayflow.config.interpret import settings_yaml
 from rayflow.config.sample import SampleOptions
 from rayflow.core.compatibility import Earlier
@@ -423,7 +423,8 @@ class RunConfig(JobConfig):
     """Fine-tunes a policy. By default, `model` also generates the candidates and is the reference model.
 
     Attributes:
-        source: where the training responses come from. "sampled" generates, scores, selects and pairs them. "direct"
+        source: where the training responses come from. "sampled" generates, scores, selects and pairs them. "given"
+            reads responses or episodes from the dataset, and then scores, selects and pairs them alike. "direct"
             uses the dataset's responses and preferences. "targets" is supervised fine-tuning on its reference answers.
         reward: scores the responses. It is required to sample from the policy and to evaluate, and for a loss that
             reads rewards if the dataset has no scores. Responses of other models can be trained on without it.
@@ -436,7 +437,7 @@ class RunConfig(JobConfig):
         max_failed_fraction: a stage stops if more than this fraction of its rows fail.
     """
 
-    source: Literal["sampled", "direct", "targets"] = "sampled"
+    source: Literal["sampled", "given", "direct", "targets"] = "sampled"
     prompts: PromptOptions
     sample: SampleOptions = SampleOptions()
     reward: RewardOptions = Field(default=None, validate_default=True)
@@ -460,6 +461,8 @@ class RunConfig(JobConfig):
         """The default selection and pairing, where responses are sampled."""
         if isinstance(data, dict) and data.get("source", "sampled") == "sampled":
             return data | default_method(data)
+        if isinstance(data, dict) and data.get("source") == "given":
+            return data | given_method(data)
         return data
 
     @field_validator("reward")
@@ -472,9 +475,10 @@ class RunConfig(JobConfig):
 
     @model_validator(mode="after")
     def _fits_source(self) -> RunConfig:
-        if self.source != "sampled" and (self.select or self.pair):
+        if not self.selects and (self.select or self.pair):
             raise ValueError(
-                f"source '{self.source}' takes the data's responses as they are: remove select and pair"
+                f"source '{self.source}' takes the data's responses as they are: remove select and pair, or "
+                "set source: given"
             )
         if self.reward is None and (self.prompts.evaluation or self.train.choose):
             raise ValueError(
@@ -504,6 +508,11 @@ class RunConfig(JobConfig):
                 "or train.choose.limits.max_drift: null"
             )
         return self
+
+    @property
+    def selects(self) -> bool:
+        """Whether the run has candidates, which it scores, selects and pairs."""
+        return self.source in ("sampled", "given")
 
     @property
     def rewards(self) -> tuple[KindOptions, ...]:
@@ -583,7 +592,8 @@ class RunConfig(JobConfig):
     def _check_sampler_is_reference(self) -> None:
         if self.source != "sampled":
             raise ValueError(
-                f"reference.source 'sampler' needs samples; source '{self.source}' is always recomputed"
+                f"reference.source 'sampler' needs samples; source '{self.source}' is always recomputed, since its "
+                "responses have no log-probabilities of this policy"
             )
         if self.sample.resolved_sources:
             raise ValueError(

@@ -107,6 +107,11 @@ class Prompt(Row):
 
 
 @dataclass(frozen=True, kw_only=True)
+class GivenPrompt(Prompt):
+    """A prompt of `source: given`, with all its responses in its metadata (see `models.chat.episode`)."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class Responses(Prompt):
     """View: a prompt with responses, wherever they came from; what a reward reads.
 

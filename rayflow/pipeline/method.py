@@ -10,7 +10,7 @@ from typing import Any
 from rayflow.config import RunConfig
 from rayflow.core.options import KindOptions, build
 from rayflow.core.registry import is_plug_in
-from rayflow.core.rows import Example, LabelledExample
+from rayflow.core.rows import Example, GivenPrompt, LabelledExample, Prompt
 from rayflow.losses.base import Loss, needs
 from rayflow.losses.imitation import imitates_best
 from rayflow.pairing.base import pairing_needs
@@ -44,6 +44,7 @@ class Method:
         verified_tasks: the tasks whose reward is a verifier; under a single reward "" or none.
         imitation_floor: the highest `min_reward` that applies to what the loss imitates; None without one.
         given: what is read of data that brings its own responses.
+        prompts: what is read of the training data, under any source.
         is_scored: whether the responses that are learned from are scored.
         optimises_reward: whether the reward selected, ordered or weighted what is trained on, or chose the checkpoint.
     """
@@ -81,7 +82,8 @@ class Method:
         looks = [selection.uses_rewards or self.min_reward is not None, pairing.uses_rewards]
         reads = [look or (ask and not self.is_ranked) for look, ask in zip(looks, asks, strict=True)]
         depends = [look or ask for look, ask in zip(looks, asks, strict=True)]
-        if config.source == "sampled":
+        self.prompts: type[Prompt] = {"sampled": Prompt, "given": GivenPrompt}.get(config.source, self.given)
+        if config.selects:
             wanted = config.score == "always" or self.num_resamples > 0
             self.is_scored = wanted or self.needs.scores or any(reads)
             # A loss without pairs sees nothing of the pairing, unless it is a user's own, whose code may read them.

@@ -26,6 +26,7 @@ from rayflow.core.rows import (
 )
 from rayflow.core.schema import view
 from rayflow.errors import ConfigError
+from rayflow.models.chat.episode import episodes_of
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions
 from rayflow.models.chat.tool_use import tool_use_of
 from rayflow.pipeline.stages.base import read_rows
@@ -54,9 +55,12 @@ def trl_pair(group: Mapping[str, Any], chosen: int, rejected: int) -> dict[str, 
         chosen, rejected: indices of responses.
     """
     is_chat, both = group["prompt"] is None, (chosen, rejected)
+    episodes = {each.text: each.turns for each in episodes_of(group.get("metadata")) if not each.is_plain}
 
     def answer(index: int) -> Any:
         text = group["responses"][index]
+        if text in episodes:
+            return episodes[text]
         return [{"role": "assistant", "content": text}] if is_chat else text
 
     pair = {
@@ -114,7 +118,12 @@ def pair_table(rows: list[dict[str, Any]], schema: pa.Schema) -> pa.Table:
     Raises:
         ConfigError: a prompt has another form than the schema says, or has tools.
     """
-    if any("tools" in row for row in rows):
+    answers = (
+        row[side] for row in rows for side in ("chosen", "rejected") if isinstance(row.get(side), list)
+    )
+    if any("tools" in row for row in rows) or any(
+        "tool_calls" in turn for turns in answers for turn in turns
+    ):
         raise ConfigError("Prompts with tools do not fit a table's columns. Export them to a .jsonl file.")
     try:
         return pa.Table.from_pylist(rows, schema=schema)

@@ -7,6 +7,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
+import numpy as np
+
 from rayflow.core import formatting as words
 from rayflow.core.rows import Accepted, Endings, Origins, PreferencePairs, Scores, SourceNotes
 from rayflow.core.schema import view
@@ -15,6 +17,7 @@ from rayflow.endpoints.usage import Usage, money
 from rayflow.engines.base import is_endpoint
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.pipeline.stages.given import EpisodeStage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.storage.artifact import each_shard
 
@@ -91,6 +94,26 @@ class OriginsSection:
     def is_paid(self) -> bool:
         """Whether an endpoint is among them."""
         return any(source.usage is not None for source in self.sources)
+
+
+def given_notes(plan: Plan) -> list[str]:
+    """Of `source: given`: whose responses and rewards these are, and how many could not be tokenized."""
+    if not isinstance(plan.stages.get("sample"), EpisodeStage) or not plan.artifacts["sample"].committed:
+        return []
+    omitted, is_rated = Counter[str](), False
+    sample = [plan.artifacts["sample"]]
+    for row in (row for i in each_shard(sample) for row in read_rows(sample, i, view(Scores, SourceNotes))):
+        omitted.update(row.omitted)
+        is_rated |= bool(np.isfinite(row.rewards).any())
+    rewards = " Their rewards are the data's own." if is_rated else ""
+    return [
+        "The training responses were read from the data (source: given). They are not this policy's own "
+        f"samples.{rewards}",
+        *(
+            f"Left out: {words.count(number, 'response')} ({reason})."
+            for reason, number in omitted.most_common()
+        ),
+    ]
 
 
 def origins_section(plan: Plan) -> OriginsSection | None:

@@ -33,7 +33,13 @@ from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria
 from rayflow.report.gains import GainsSection, example_heading, gains_lead, gains_section, gains_summary
 from rayflow.report.method_name import method_name
 from rayflow.report.model_card import serve_command, trained_model, write_model_card
-from rayflow.report.origins import OriginsSection, origins_notes, origins_section, origins_summary
+from rayflow.report.origins import (
+    OriginsSection,
+    given_notes,
+    origins_notes,
+    origins_section,
+    origins_summary,
+)
 from rayflow.report.overlap import overlaps
 from rayflow.report.page import (
     Card,
@@ -208,10 +214,14 @@ def collect(plan: Plan) -> ReportData:
         method_name=method_name(config),
         verdict=verdict_section(plan, pairs, benchmarks),
         model=model_name(config.model),
-        reward=title_of(config.reward) if config.reward else "none",
+        reward=title_of(config.reward)
+        if config.reward
+        else "the data's own"
+        if config.source == "given"
+        else "none",
         # A verifier already counts a truncated response as wrong.
         missing_eos_penalty=penalty_in(config.reward)
-        if "score" in plan.stages and not needs.verifier
+        if "score" in plan.stages and config.source != "given" and not needs.verifier
         else None,
         not_part_of_run=(*absent, *unevaluated),
         benchmarks=benchmarks,
@@ -231,6 +241,7 @@ def collect(plan: Plan) -> ReportData:
         model_path=str(model or ""),
         serve=serve_command(model) if model else "",
         notes=tuple(found.note for found in shared)
+        + tuple(given_notes(plan))
         + (_COMPARED if compared else ())
         + _legacy_notes(config.reward),
     )

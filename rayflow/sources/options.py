@@ -52,6 +52,8 @@ class PromptSource(Options):
             "last" uses only the last turn. If unset, "each" for conversations with tools, else "last".
         hash_range: keep the rows whose hash is in this part of [0, 1], such as [0, 0.9] for training and [0.9, 1]
             for evaluation. The first user message is hashed, so all prompts from one conversation stay together.
+        reward_column: with `source: given`, the column of the responses' rewards; "a.b" is the key b of the column a.
+            If unset, a usual name such as `reward`, `score` or `rating`. With false, the configured reward scores them.
         reader_version: for compatibility with older jobs, which keep version 1. Version 1 reads IFEval and
             HumanEval as plain text, treats MT-Bench's second question as an answer, and rejects MBPP and structured
             targets. It also applies to nested datasets.
@@ -79,6 +81,7 @@ class PromptSource(Options):
     task: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
     assistant_turns: Annotated[Literal["each", "last"] | None, Earlier(absent=None)] = None
     hash_range: Annotated[tuple[float, float] | None, Earlier(absent=None)] = None
+    reward_column: Annotated[str | Literal[False] | None, Earlier(absent=None)] = None
     reader_version: Annotated[Literal[1, 2], Earlier(absent=1)] = 2
 
     @property

@@ -20,10 +20,11 @@ import numpy as np
 from rayflow.core.ids import labelled_id, prompt_id
 from rayflow.core.options import build
 from rayflow.core.registry import is_plug_in
-from rayflow.core.rows import Example, Failure, LabelledExample, Prompt
+from rayflow.core.rows import Example, Failure, GivenPrompt, LabelledExample, Prompt
 from rayflow.errors import DataError, RayflowError
+from rayflow.models.chat.episode import with_episodes
 from rayflow.redaction import hide
-from rayflow.sources import limits
+from rayflow.sources import given, limits
 from rayflow.sources.base import (
     BEYOND_LIMITS,
     EMPTY_PROMPT,
@@ -40,7 +41,7 @@ from rayflow.sources.base import (
     RowError,
 )
 from rayflow.sources.columns.canonical import UNREAD, Canonical, canonical
-from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty
+from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty, standard
 from rayflow.sources.columns.winners import Verdicts
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet, NearOptions
@@ -49,14 +50,14 @@ from rayflow.sources.files.splits import split_in
 from rayflow.sources.files.suffixes import form_of
 from rayflow.sources.layouts.auto import Auto
 from rayflow.sources.layouts.fields import as_chat, has, refuse_tools_and_images
-from rayflow.sources.layouts.next_turn import next_turns, read_with_calls
+from rayflow.sources.layouts.next_turn import next_turns, read_with_calls, turns_of
 from rayflow.sources.layouts.prompts import parse_prompt
 from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
 from rayflow.sources.metadata import checks_of, json_text, json_value, metadata_of
 from rayflow.sources.options import PromptSource
 from rayflow.sources.prompt_template import read_templated
 from rayflow.sources.published import GYM_REQUEST, gym_request, original_questions, read_published
-from rayflow.sources.tool_conversations import uses_tools, without_nulls
+from rayflow.sources.tool_conversations import messages_of, uses_tools, without_nulls
 from rayflow.storage.paths import as_place
 
 DUPLICATES = {
@@ -69,7 +70,7 @@ OTHER_CHECKS = "duplicate prompt with other columns"
 UNFIT = "bundled prompt does not fit the model"
 DROPPED = frozenset(
     {*DUPLICATES.values(), OTHER_SPLIT, NO_PREFERENCE, UNDESIRED, SAME, NEAR, IN_BENCHMARK, BEYOND_LIMITS}
-    | {UNANSWERED, OTHER_CHECKS, UNFIT}
+    | {UNANSWERED, OTHER_CHECKS, UNFIT, *given.SKIPPED}
 )
 """Reasons of rows that were left out on purpose: counted, but not as failed."""
 FIRST_ROWS = 1000
@@ -99,7 +100,7 @@ def read(
         source: where the rows come from, and their layout.
         record: `Example`, named by its prompt and responses, and by its labels where an earlier row has others for
             the same responses; `LabelledExample`, with single answers that are called bad, too; or `Prompt`, named by
-            its prompt alone, which ignores responses, unusable ones too.
+            its prompt alone, which ignores responses, unusable ones too; or `GivenPrompt`, which groups them.
         look: see `Look`.
         taken: counts the usable rows of each source of a mix, by its name.
         rewrite: changes each record before duplicates are looked for; not those of a mix.
@@ -107,7 +108,10 @@ def read(
     Raises:
         DataError: a file cannot be read.
     """
-    return _records(source, record, look, IdSet(), Counter() if taken is None else taken, rewrite)
+    rows = _records(source, record, look, IdSet(), Counter() if taken is None else taken, rewrite)
+    if record is not GivenPrompt or getattr(build("layout", source.layout), "reads_as_written", False):
+        return rows  # a refresh writes its rows grouped
+    return given.grouped(rows)
 
 
 def read_row(row: Mapping[str, Any]) -> Prompt:
@@ -140,6 +144,10 @@ def _records(
         ]
         rows = islice(mixed(parts, [part.weight for part in source.mix]), source.limit)
         rows = (in_hash_range(row, source.hash_range) for row in rows)
+    elif record is GivenPrompt:
+        rows = (
+            in_hash_range(row, source.hash_range) for _, row in _GivenReader(source, look, prompts_only=True)
+        )
     else:
         labelled = record is LabelledExample
         rows = _unique(
@@ -166,6 +174,7 @@ def _parts(source: PromptSource) -> list[PromptSource]:
             task=task,
             assistant_turns=part.assistant_turns or source.assistant_turns,
             prompt_template=part.prompt_template or source.prompt_template,
+            reward_column=source.reward_column if part.reward_column is None else part.reward_column,
         )
         for part, task in zip(source.mix, tasks, strict=True)
     ]
@@ -189,8 +198,8 @@ def _questions(source: PromptSource) -> Iterator[Question]:
     Raises:
         DataError: no row of a benchmark can be read, so that nothing would be left out.
     """
-    for given in source.without:
-        benchmark, is_usable, refused = _inside(source, given), False, ""
+    for part in source.without:
+        benchmark, is_usable, refused = _inside(source, part), False, ""
         for row in read(benchmark, Prompt):
             if isinstance(row, Failure):
                 refused = refused or f" (the first: {row.detail})"
@@ -457,6 +466,60 @@ class _Reader:
         if self._of_one:
             return made
         return _prompt(made) if self._prompts_only else _checked(made)
+
+
+class _GivenReader(_Reader):
+    """Each row as its prompt, with its episodes in the metadata."""
+
+    def _is_cut(self, row: dict[str, Any]) -> bool:
+        return not self._own
+
+    def _cuts(self, row: dict[str, Any], from_table: bool = False) -> Iterator[Prompt]:
+        self._check_split(row)
+        if GYM_REQUEST not in row:  # beside its request, `image` is that of a container
+            refuse_tools_and_images(row, "the row", IMAGES)
+        named, with_tools = self._source.reward_column, _has_tools(row)
+        rewards_at, responses_at = given.reward_column(row, named), given.response_column(row)
+        # An unread `label` or `rating` would be taken for a verdict on the prompt's target.
+        apart = {rewards_at, responses_at, given.reward_column(row, None)}
+        rest = {name: value for name, value in row.items() if name not in apart}
+        found, _ = read_with_calls(
+            rest, partial(self._canonical, chat=self._source.chat, verdicts=self._verdicts)
+        )
+        values, roles = found.values, found.columns.read
+        is_open = GYM_REQUEST in row and not values.get("messages")  # the conversation begins in the response
+        turns = [] if is_open else messages_of(turns_of(values))
+        answer = next((name for name, role in roles.items() if role == "target"), "")
+        if (
+            rewards_at
+            and not responses_at
+            and standard(answer) in ("answer", "assistant")
+            and turns[-1]["role"] == "user"
+        ):
+            responses_at, values["target"] = answer, None  # a rated answer is no gold answer
+        for name, role in ((rewards_at, "reward"), (responses_at, "responses")):
+            if name is not None:
+                found.columns.given[name], roles[name] = row[name], role
+        self._look(found)
+        episodes = given.responses_in(row[responses_at], responses_at) if responses_at else []
+        context, episodes = given.parted(turns, episodes)
+        episodes = given.rated(episodes, given.rewards_of(row, rewards_at, named))
+        if with_tools or not isinstance(values.get("prompt"), str) or not all(e.is_plain for e in episodes):
+            values.update(messages=context, prompt=None)
+            has_calls = with_tools or any("tool_calls" in turn for turn in context)
+            made = next(next_turns(found, None, "last", has_calls))
+        else:
+            made = parse_prompt(values)
+        columns = {
+            name: value for name, value in rest.items() if roles.get(name) not in ("messages", "request")
+        }
+        others = metadata_of(
+            columns, replace(made, metadata=""), roles, source=self._source.task, from_table=from_table
+        )
+        merged = json_text(json.loads(others or "{}") | made.columns)
+        if named is False:
+            episodes = [replace(each, reward=None) for each in episodes]
+        yield self._taken(replace(made, metadata=with_episodes(merged, episodes)))
 
 
 def _has_tools(row: dict[str, Any]) -> bool:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from rayflow.core.formatting import count
 from rayflow.core.rows import Example, Failure, Prompt
+from rayflow.models.chat.episode import episodes_of
 from rayflow.sources.columns.canonical import FOR_REWARDS, UNREAD, Canonical
 from rayflow.sources.columns.conversations import TOKEN, is_templated
 from rayflow.sources.columns.names import FOR_VERIFIERS, WRAPPED, is_question_part, standard
@@ -254,6 +255,8 @@ def _quotes_token(text: str) -> bool:
 
 def _kind(row: Prompt) -> str:
     prompt = "text" if row.prompt is not None else "chat"
+    if episodes := episodes_of(row.metadata):
+        return f"{prompt} with {'unrated' if episodes[0].reward is None else 'rated'} responses"
     if isinstance(row, Example) and row.pairs:
         return f"{prompt} with " + ("a pair" if len(row.pairs) == 1 else "pairs")
     if isinstance(row, Example) and row.responses:

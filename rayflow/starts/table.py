@@ -48,7 +48,7 @@ def fitted(text: str, table: Table, reward: str, folder: Path) -> tuple[str, lis
         DataError: the table cannot be read.
     """
     source = _source(table.path, table.template)
-    rows = [row for row in islice(read_rows(source), _ROWS) if isinstance(row, dict)]
+    rows = [row.values for row in islice(read_rows(source), _ROWS)]
     columns = list(dict.fromkeys(name for row in rows for name in row))
     template, told = table.template, []
     if table.answer is not None:

@@ -8,6 +8,7 @@ import pytest
 
 from rayflow import errors
 from rayflow.errors import MissingPackageError, RayflowError
+from rayflow.installation import install_command
 
 KINDS = [each for each in vars(errors).values() if isinstance(each, type) and issubclass(each, RayflowError)]
 
@@ -21,4 +22,4 @@ def test_every_error_can_be_made_of_its_text_and_pickled(kind):
 def test_a_missing_package_names_the_command_that_installs_it():
     error = MissingPackageError.of("vllm", "The vllm engine", "gpu")
     assert str(pickle.loads(pickle.dumps(error))) == str(error)
-    assert "pip install 'rayflow[gpu]'" in str(error)
+    assert str(error).endswith(install_command("gpu"))

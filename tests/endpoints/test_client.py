@@ -14,7 +14,7 @@ from rayflow.endpoints.client import Endpoint
 from rayflow.endpoints.ledger import fold, read_ledger, total
 from rayflow.endpoints.meter import Claim, Decision, Meter
 from rayflow.endpoints.options import Budget, EndpointOptions, Price
-from rayflow.endpoints.protocol import Answer, Request, read_answers, read_usage
+from rayflow.endpoints.protocol import Answer, Request, read_answers, read_usage, truncation
 from rayflow.endpoints.scope import Account, charged_to
 from rayflow.endpoints.usage import Usage
 from rayflow.errors import BudgetError, RewardError
@@ -83,6 +83,45 @@ def test_a_refusal_is_learned_once_and_a_mere_mention_changes_nothing() -> None:
             asyncio.run(client.complete(request(3, prompt)))
     assert len(server.requests) == 7
     assert all({"seed", "max_tokens"} <= body.keys() for body in server.requests)
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        (400, {}, "n_cmpl cannot be greater than the number of slots"),
+        (429, {}, "Request too large for this model"),
+    ],
+)
+def test_any_refusal_of_several_answers_is_tried_one_by_one(refusal) -> None:
+    with StandIn() as server:
+        server.before = lambda body, _: refusal if body.get("n", 1) > 1 else None
+        assert len({answer.text for answer in ask(server, request(6))[0]}) == 6
+        server.before = lambda body, _: refusal
+        with pytest.raises(RewardError, match=refusal[2]):
+            ask(server, request(6))
+
+
+def test_a_parameter_is_named_in_any_words_and_behind_a_gateways_wrapping() -> None:
+    with StandIn() as server:
+        server.before = lambda body, _: (400, {}, "Upstream failed. " * 30 + "`temperature` is deprecated")
+        with pytest.raises(RewardError, match=r"set extra: \{temperature: null\}"):
+            ask(server, request(parameters={"temperature": 0.5}))
+
+
+@pytest.mark.parametrize(
+    ("usage", "fingerprint", "is_cut"),
+    [
+        ({"prompt_tokens": 256}, None, True),
+        ({"prompt_tokens": 512}, "fp_ollama", True),
+        ({"prompt_tokens": 512}, None, False),
+        ({"prompt_tokens": 520}, "fp_ollama", False),
+        ({"prompt_tokens": 200, "cache_read_input_tokens": 300}, None, False),
+        ({}, None, False),
+    ],
+)
+def test_an_input_that_the_server_has_cut_is_noticed(usage, fingerprint, is_cut) -> None:
+    body = {"messages": [{"role": "user", "content": "word " * 400}]}
+    assert bool(truncation({"usage": usage, "system_fingerprint": fingerprint}, body)) == is_cut
 
 
 def test_a_refused_sampling_parameter_is_not_dropped_silently() -> None:

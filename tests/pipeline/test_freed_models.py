@@ -84,6 +84,7 @@ def run(settings, tiny_model, tmp_path, reward, **more):
         "select": {"kind": "first_k", "num_accepted": 1},
         "pair": "none",
         "train": {"loss": "sft", "precision": "float32"},
+        "score": "always",
         "evaluate": {"drift": None},
     }
     rayflow.run(settings | own | more)
@@ -99,7 +100,7 @@ def test_every_step_ends_without_a_model(kind, rewards, alive, settings, tiny_mo
     def one_by_one(self, workers, shards, check):
         for worker in workers:
             run_shards(self, [worker], shards, check)
-            if worker.stage.models or "score" in worker.stage.name:
+            if worker.stage.actor:
                 after[worker.stage.name] = alive()
 
     def training(self, *arguments):
@@ -110,7 +111,7 @@ def test_every_step_ends_without_a_model(kind, rewards, alive, settings, tiny_mo
     monkeypatch.setattr(LocalRunner, "run_shards", one_by_one)
     monkeypatch.setattr(LocalRunner, "train", training)
     run(settings, tiny_model, tmp_path, rewards[kind], **(PAIRS if kind == "classifier" else {}))
-    assert {"sample", "train", "eval-score-policy"} <= after.keys()
+    assert {"sample", "score", "train", "eval-sample-policy"} <= after.keys()
     assert kind != "classifier" or {"reference", "drift-logprobs"} <= after.keys()
     assert not any(after.values()), after
 

@@ -247,7 +247,7 @@ def test_a_missing_package_is_noticed_before_time_is_spent(
 ) -> None:
     monkeypatch.setitem(sys.modules, package, None)  # what the import statement takes for absent
     config = RunConfig.model_validate({**settings, "track": kind})
-    with pytest.raises(MissingPackageError, match=rf"pip install 'rayflow\[{extra}\]'"):
+    with pytest.raises(MissingPackageError, match=rf"pip install .*\[{extra}\]'"):
         preflight(build_run_plan(config))
 
 

@@ -46,9 +46,11 @@ class SeveralTurns:
         return cls(**json.loads(text))
 
     def token_ids(
-        self, tokenizer: Any, chat: ChatOptions = AS_GIVEN
+        self, tokenizer: Any, chat: ChatOptions = AS_GIVEN, appended: bool = False
     ) -> tuple[np.ndarray, tuple[np.ndarray, ...]]:
         """Ids of the prompt [P], and of each response [R_i], int32.
+
+        With `appended`, turns stay as they were generated where the template rewrites them once others follow.
 
         Raises:
             ModelError: the tokenizer has no chat template, or one that cannot continue these turns.
@@ -56,29 +58,36 @@ class SeveralTurns:
         """
         before = templated(tokenizer, self.context, chat, self.tools, add_generation_prompt=True)
         _check_written(tokenizer, before, [*_names_of_tools(self.tools), *_names_called(self.context)])
-        answers = [self._answer_ids(tokenizer, before, answer, chat) for answer in self.answers]
+        answers = [self._answer_ids(tokenizer, before, answer, chat, appended) for answer in self.answers]
         return np.asarray(token_ids(tokenizer, before), dtype=np.int32), tuple(answers)
 
     def _answer_ids(
-        self, tokenizer: Any, written: str, answer: Sequence[Turn], chat: ChatOptions
+        self, tokenizer: Any, written: str, answer: Sequence[Turn], chat: ChatOptions, appended: bool
     ) -> np.ndarray:
         ids: list[int] = []
+        end, num_ends = "", 0
         for place, turn in enumerate(answer):
             if turn["role"] != "assistant":
                 continue  # the template writes it before the next turn of the assistant
             turns = [*self.context, *answer[:place]]
             before = templated(tokenizer, turns, chat, self.tools, add_generation_prompt=True)
-            if not before.startswith(written):
+            if before.startswith(written):
+                between = before[len(written) :]
+            elif appended and end and before.count(end) >= num_ends:
+                between = before.split(end, num_ends)[-1]
+            else:
                 raise DataError(
                     f"The chat template of {tokenizer.name_or_path} renders earlier turns differently once later "
                     "turns follow, so a multi-turn response is not a continuation of its prompt."
                 )
-            if between := before[len(written) :]:
+            if between:
                 ids += [~each for each in continuation_ids(tokenizer, between)]
             text, end = answer_text(tokenizer, turns, turn, chat, self.tools)
             _check_written(tokenizer, text, _names_called([turn]))
-            ids += continuation_ids(tokenizer, text + end)
+            own = continuation_ids(tokenizer, text + end)
+            ids += [~each for each in own] if turn.get("weight") == 0 else own
             written = before + text + end
+            num_ends = written.count(end)
         return np.asarray(ids, dtype=np.int32)
 
 

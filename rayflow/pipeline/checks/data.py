@@ -16,8 +16,9 @@ from rayflow.config import PromptSource, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.formatting import count
 from rayflow.core.options import build
-from rayflow.core.rows import SOURCE_COLUMN, Example, Prompt
+from rayflow.core.rows import SOURCE_COLUMN, Example, GivenPrompt, Prompt
 from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError
+from rayflow.models.chat.episode import episodes_of
 from rayflow.models.chat.multi_turn import SeveralTurns, as_read
 from rayflow.models.chat.template import (
     ChatOptions,
@@ -28,6 +29,7 @@ from rayflow.models.chat.template import (
 )
 from rayflow.models.resolve import chat_template, context_length, load_tokenizer, resolve_model
 from rayflow.pipeline.checks.lengths import short_responses
+from rayflow.pipeline.checks.ratings import ignored_ratings
 from rayflow.pipeline.checks.tokenization import tokenization_notes
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
@@ -64,7 +66,7 @@ class Looked:
         has_reward: whether a reward scores responses to its prompts.
         stale: the stage that an earlier version has stored without columns that a reward reads; else "".
         notes: what the dry run says about the rewards' use of its columns.
-        truncations: see `short_responses`.
+        doubts: warnings about the method's use of the training data.
     """
 
     source: PromptSource
@@ -75,11 +77,11 @@ class Looked:
     has_reward: bool = False
     stale: str = ""
     notes: tuple[str, ...] = ()
-    truncations: tuple[str, ...] = ()
+    doubts: tuple[str, ...] = ()
 
     def warnings(self) -> list[str]:
         """What may have been meant otherwise, beginning with the source's name."""
-        told = [*self.survey.warnings(self.rewarded), *self.truncations]
+        told = [*self.survey.warnings(self.rewarded), *self.doubts]
         told += self.survey.ignored_checks(self.rewarded) if self.has_reward else []
         if self.stale:
             told.append(
@@ -142,7 +144,9 @@ def look_at(plan: Plan) -> list[Looked]:
             where = "" if seen.is_whole else f" in its first {seen.num_rows:,} rows"
             raise no_prompts(stage.source, seen.num_refused, example, where)
         if name == "prompts" and isinstance(plan.config, RunConfig):
-            looked = replace(looked, truncations=tuple(short_responses(plan.config, seen.first)))
+            looked = replace(
+                looked, doubts=(*short_responses(plan.config, seen.first), *ignored_ratings(plan, seen))
+            )
         found.append(looked)
     return found
 
@@ -301,6 +305,11 @@ def print_samples(samples: Sequence[Prompt], model: str | None, chat: ChatOption
     for number, row in enumerate(samples, start=1):
         for name, text in _as_written(row) if tokenizer is None else _as_read(tokenizer, row, chat):
             console.print(f"  {number}  {name:<9} {_shown(text)}", markup=False, soft_wrap=True)
+        for episode in episodes_of(row.metadata)[:2]:
+            reward = "" if episode.reward is None else f"(reward {episode.reward:g}) "
+            console.print(
+                f"  {number}  response  {reward}{_shown(episode.text)}", markup=False, soft_wrap=True
+            )
 
 
 def _as_written(row: Prompt) -> list[tuple[str, str]]:
@@ -403,6 +412,16 @@ def _check_learned(config: RunConfig, method: Method) -> None:
             f"source: targets learns from targets, and no row of {path} has a 'target'. Give prompts.train.path rows "
             "with targets, or set source: sampled or direct."
         )
+    if config.source == "given" and method.is_scored and config.reward is None:
+        first = next(
+            (row for row in read(config.prompts.train, GivenPrompt) if isinstance(row, Prompt)), None
+        )
+        if first is not None and episodes_of(first.metadata)[0].reward is None:
+            columns = ", ".join(name for name in first.columns if not name.startswith("__")) or "no other"
+            raise ConfigError(
+                f"No response in {path} has a reward. Name its column with reward_column next to path; the rows have "
+                f"{columns}. Or configure a reward."
+            )
     if config.source != "direct":
         return
     if method.needs.rewards and config.reward is None:

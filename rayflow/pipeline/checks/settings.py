@@ -149,14 +149,14 @@ def _of_samples(config: RunConfig) -> list[str]:
         return ["select.max_resamples is used only with select.shortfall: resample. Set that, or remove it."]
     told, given = [], f"source '{config.source}' uses the dataset's responses"
     if config.prompts.evaluation is None and config.train.choose is None and not config.evaluate.benchmarks:
-        if config.sample != SampleOptions():
+        if config.sample != SampleOptions(**{"thoughts": config.sample.thoughts} if config.selects else {}):
             told.append(f"The sample block has no effect: {given}. Remove sample.")
     elif config.sample.model is not None:
         told.append(f"sample.model generates the training responses, and {given}. Remove it.")
     elif config.sample.resolved_sources:
         key = "sample.sources" if config.sample.sources else "The endpoint of sample.engine"
         told.append(f"{key} generates responses to training prompts, and {given}. Remove it.")
-    if config.score == "always":
+    if config.score == "always" and not config.selects:
         told.append(f"score: always scores the sampled responses, and {given}. Remove score.")
     return told
 
@@ -194,7 +194,7 @@ def check_method(config: RunConfig, method: Method) -> None:
             f"Loss '{config.train.loss.kind}' trains on pairs, and this run makes none. Choose a pairing rule, or "
             "a loss over responses such as cross_entropy."
         )
-    if config.source == "sampled" and method.needs_range and method.reward_needs.relative:
+    if config.selects and method.needs_range and method.reward_needs.relative:
         raise ConfigError(
             f"select.scale 'global' measures one range for all prompts, and rewards of '{config.reward.kind}' are "
             "relative to the other responses of their prompt. Use scale: prompt."
@@ -203,6 +203,7 @@ def check_method(config: RunConfig, method: Method) -> None:
         _check_drawn(config, method)
         _check_accepted(config, method)
         _check_min_reward(config, method)
+    if config.selects:
         _check_task_betas(config, method)
 
 

@@ -13,7 +13,6 @@ from rayflow.config import EvaluationOptions, PromptSource, RunConfig
 from rayflow.config.benchmarks import BenchmarkOptions
 from rayflow.config.evaluate import EvaluateConfig, IntervalOptions
 from rayflow.core.options import KindOptions
-from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.method import Method
@@ -52,7 +51,7 @@ def _questions(benchmark: BenchmarkOptions) -> PromptSource:
 
 def benchmark_steps(config: RunConfig, trained: Place) -> list[Step]:
     """The benchmarks of a run: its base model against the model in `trained`."""
-    record = Prompt if config.source == "sampled" else Method(config).given
+    record = Method(config).prompts
     models = resolve_model(config.evaluate.baseline_model or config.model), str(trained)
     benchmarks = config.evaluate.benchmarks
     clean = [benchmark.name for benchmark in benchmarks if benchmark.decontaminate]

@@ -25,6 +25,7 @@ from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.beta import BetaStage
 from rayflow.pipeline.stages.encode import EncodeStage, EncodeTargetStage
 from rayflow.pipeline.stages.evaluate import CompareStage, EvaluateStage
+from rayflow.pipeline.stages.given import ColumnScoreStage, EpisodeScoreStage, EpisodeStage
 from rayflow.pipeline.stages.pair import PairStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.reference import ReferenceStage
@@ -44,7 +45,7 @@ def build_run_plan(config: RunConfig) -> Plan:
     """The stages that a configuration asks for."""
     model, method = resolve_model(config.model), Method(config)
     wanted, scored = method.needs, ("score",) if method.is_scored else ()
-    if config.source == "sampled":
+    if config.selects:
         steps, groups = _sampled(config, method), ("sample", *scored, "select", "pair")
     else:
         steps, groups = _given(config, model, method), ("encode", *scored)
@@ -126,12 +127,16 @@ def _candidate_steps(config: RunConfig, baseline: tuple[str, ...], model: str) -
 
 def _reference(config: RunConfig, method: Method) -> ReferenceStage:
     """The frozen policy's log-probabilities of what the loss reads."""
-    sampled = config.source == "sampled"
+    sampled = config.selects
     paired = not method.needs.unpaired and (not sampled or method.pairing_leaves_out)
     drawn = ("sample", "select", *(("pair",) if paired else ()))
     model = resolve_model(config.reference.model or config.model)
     same_model = resolve_model(config.sample.model or config.model) == model
-    is_alone = config.sample.weaker_model is None and not config.sample.resolved_sources
+    is_alone = (
+        config.source == "sampled"
+        and config.sample.weaker_model is None
+        and not config.sample.resolved_sources
+    )
     same_weights = is_alone and config.reference.precision != "4bit"
     return ReferenceStage(
         name="reference",
@@ -292,15 +297,17 @@ def _sampled(config: RunConfig, method: Method) -> list[tuple[Stage, ...]]:
         name="prompts",
         source=training_source(config),
         shard_size=config.compute.shard_size,
+        writes=method.prompts,
         span=config.prompts.train_range,
     )
-    _check_reward(config, method)
-    *earlier, sample = training_samplers(config)
+    if config.source == "given":
+        earlier, (sample, *scoring) = [], _episodes(config, method)
+    else:
+        _check_reward(config, method)
+        *earlier, sample = training_samplers(config)
+        scoring = [score_stage(config, "score", ("prompts", "sample"))] if method.is_scored else []
     before: tuple[tuple[Stage, ...], ...] = ((prompts,), *((stage,) for stage in earlier))
-    first = (
-        sample,
-        *((score_stage(config, "score", ("prompts", "sample")),) if method.is_scored else ()),
-    )
+    first = (sample, *scoring)
     waited: list[tuple[Stage, ...]] = []
     if method.needs_range:
         waited.append((RangeStage(name="range", inputs=("score",), by_task=method.by_task),))
@@ -317,10 +324,38 @@ def _sampled(config: RunConfig, method: Method) -> list[tuple[Stage, ...]]:
     pair = _pair(config, method)
     counted = pair if method.resamples_for_pairs else None
     waited += [_further_draw(config, sample, select, counted, i + 1) for i in range(method.num_resamples)]
-    if method.reward_needs.verifier and method.is_scored:
+    if method.reward_needs.verifier and method.is_scored and config.source == "sampled":
         pair = replace(pair, scores_at=Plan(config, (*before, first, *waited)).artifacts["score"])
     last = (select, pair)
     return [*before, first, *waited, last] if waited else [*before, (*first, *last)]
+
+
+def _episodes(config: RunConfig, method: Method) -> list[Stage]:
+    """The data's own responses as candidates, and their scores."""
+    if method.num_resamples:
+        raise ConfigError(
+            "select.shortfall 'resample' samples again, and source 'given' cannot: use 'keep' or 'skip'."
+        )
+    compute, model = config.compute, resolve_model(config.model)
+    sample = EpisodeStage(
+        name="sample",
+        inputs=("prompts",),
+        model=model,
+        answers="responses",
+        pool=compute.encode,
+        chat=config.chat,
+        thoughts=config.sample.thoughts,
+    )
+    score: Stage = ColumnScoreStage(name="score", inputs=("sample",), pool=compute.transform)
+    if config.reward is not None:
+        score = EpisodeScoreStage(
+            name="score",
+            inputs=("prompts", "sample"),
+            reward_options=config.reward,
+            pool=compute.score,
+            tokenizer_model=config.model,
+        )
+    return [sample, score] if method.is_scored else [sample]
 
 
 def _check_reward(config: RunConfig, method: Method) -> None:

@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Any
 
 from rayflow.config import PromptSource
-from rayflow.core.rows import Example, Failure, LabelledExample, Prompt
+from rayflow.core.rows import Example, Failure, GivenPrompt, LabelledExample, Prompt
 from rayflow.core.schema import to_table
 from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.stages.base import StageContext, WholeStage
@@ -21,7 +21,12 @@ from rayflow.sources.files.locate import source_digest
 from rayflow.sources.read import Look, ignore, read
 from rayflow.storage.paths import width_of
 
-_FINGERPRINTED = {Prompt: "Prompt", Example: "Example", LabelledExample: "LabelledExample"}
+_FINGERPRINTED = {
+    Prompt: "Prompt",
+    Example: "Example",
+    LabelledExample: "LabelledExample",
+    GivenPrompt: "GivenPrompt",
+}
 """What stands for a record type in a fingerprint, whatever the class is called."""
 SOURCES = "sources"
 """What the manifest calls the numbers of rows that were taken of each source of a mix."""

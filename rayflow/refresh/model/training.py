@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 from rich.console import Console
@@ -10,6 +11,9 @@ from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.config.load import as_settings
 from rayflow.config.refresh import RefreshConfig
+from rayflow.core.rows import Prompt
+from rayflow.core.schema import schema_of
+from rayflow.models.chat.episode import episodes_of, with_episodes
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.rounds import round_config, starting_at
 from rayflow.pipeline.user_code.changes import CurrentCode
@@ -17,10 +21,11 @@ from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.retention import remove_groups, training_run
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.export import export
-from rayflow.refresh.table.recipe import internal_chat
+from rayflow.refresh.table.recipe import TODO_LAYOUT, internal_chat
+from rayflow.refresh.todo import line
 from rayflow.report.data_set import CARD
 from rayflow.storage.files import read_json
-from rayflow.storage.paths import Place, delete_remains
+from rayflow.storage.paths import Place, delete_remains, new_folder
 
 
 class Training:
@@ -70,7 +75,7 @@ class Training:
         Raises:
             BusyError: another process is training on this version.
         """
-        _write(self._folder, self._version)
+        (_write_given if self.config.source == "given" else _write)(self._folder, self._version)
         plan = build_run_plan(self.config)
         stored = (name for name, artifact in plan.artifacts.items() if self._redoes and artifact.exists)
         outdated = [name for name in stored if plan.artifacts[name].changes(plan.identities[name])]
@@ -91,9 +96,15 @@ def train_config(config: RefreshConfig, folder: RefreshFolder, version: int) -> 
     data = as_settings(config)
     del data["refresh"], data["score"]
     groups = folder.groups(version)
-    data |= {"source": "direct", "select": None, "pair": None}
+    is_given = (
+        config.source == "given"
+    )  # the table's texts would lose the turns and the token ids of episodes
+    data |= {} if is_given else {"source": "direct", "select": None, "pair": None}
     data |= {"name": f"version-{version}", "runs_dir": str(folder.trained), "notify": None}
-    data["prompts"]["train"] = {"path": str(groups / "data"), "layout": {"kind": "groups"}}
+    data["prompts"]["train"] = {
+        "path": str(groups / "data"),
+        "layout": {"kind": TODO_LAYOUT if is_given else "groups"},
+    }
     data["prompts"]["train"]["chat"] = internal_chat(training_run(folder, version))
     # What the sampler said of its tokens is not in the table: texts are encoded anew, and the reference reads them.
     data["reference"]["source"] = "recompute"
@@ -126,6 +137,37 @@ def _write(folder: RefreshFolder, version: int) -> None:
         except OSError:
             if not groups.exists():  # another call was faster, with the same rows
                 raise
+
+
+def _write_given(folder: RefreshFolder, version: int) -> None:
+    """The same of given responses: each prompt with its episodes, which get the table's rewards."""
+    if ((groups := folder.groups(version)) / CARD).exists():
+        return
+    delete_remains(groups)
+    columns = [*schema_of(Prompt).names, "responses", "thoughts", "rewards"]
+    with new_folder(groups, last=(CARD,)) as pending:
+        (pending / "data").mkdir(parents=True)
+        with open(pending / "data" / "train.jsonl", "w", encoding="utf-8") as file:
+            for batch in PreferenceTable(folder.table).batches(version, columns):
+                file.writelines(line(_with_rewards(row)) for row in batch.to_pylist())
+        (pending / CARD).write_text(f"The prompts and responses of version {version}.\n")
+
+
+def _with_rewards(row: dict[str, Any]) -> Prompt:
+    """A response is found by its text, since the table lacks those that could not be tokenized.
+
+    The training run scores a prompt again if one of its responses is not found.
+    """
+    thoughts = row.pop("thoughts") or [""] * len(row["responses"])
+    texts = (
+        (thought + answer).strip() for thought, answer in zip(thoughts, row.pop("responses"), strict=True)
+    )
+    rewards = dict(zip(texts, row.pop("rewards"), strict=True))
+    episodes = episodes_of(row["metadata"])
+    if episodes[0].reward is None and all(each.text.strip() in rewards for each in episodes):
+        episodes = [replace(each, reward=rewards[each.text.strip()]) for each in episodes]
+    metadata = with_episodes(row["metadata"], episodes)
+    return Prompt(**row | {"messages": tuple(row["messages"] or ()), "metadata": metadata})
 
 
 def _ended(run: RunConfig) -> bool:

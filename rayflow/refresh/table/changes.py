@@ -24,14 +24,16 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field, replace
+from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig
-from rayflow.core.rows import Failure, Prompt
+from rayflow.core.rows import Failure, GivenPrompt, Prompt
 from rayflow.core.schema import from_table, schema_of
 from rayflow.errors import DataError
 from rayflow.pipeline.plans.benchmarks import training_source
@@ -41,6 +43,7 @@ from rayflow.refresh.table.held_out import without_held_out
 from rayflow.refresh.table.recipe import PARTS, Recipe, columns_digest, content_of, needs_of_reward, recipe_of
 from rayflow.refresh.todo import line, read_back
 from rayflow.sources.dedup import Deduplicator
+from rayflow.sources.given import grouped
 from rayflow.sources.read import read
 from rayflow.storage.artifact import differences
 from rayflow.storage.files import read_json, replacing, write_json
@@ -262,11 +265,13 @@ class Changes:
 
     def _read(self) -> Iterator[Prompt | Failure]:
         """The data of all days. Of a prompt that several days have, the newest day's counts."""
+        if self._config.source == "given":
+            yield from self._read_given()
+            return
         request, taken = self._request, set[str]()
         for day, source in request.days.sources.items():
             is_own = day == request.date
-            prompts = self._config.prompts.model_copy(update={"train": source})
-            for item in read(training_source(self._config.model_copy(update={"prompts": prompts})), Prompt):
+            for item in self._rows(source, Prompt):
                 if isinstance(item, Prompt):
                     row = self._promoted.get(item.prompt_id)
                     if item.prompt_id in taken or (not is_own and row is not None and row.date > day):
@@ -276,6 +281,23 @@ class Changes:
                     if is_own and request.recompute and request.days.per_day:
                         self._own_ids.add(item.prompt_id)
                 yield item
+
+    def _rows(self, source: PromptSource, record: type[Prompt]) -> Iterator[Prompt | Failure]:
+        prompts = self._config.prompts.model_copy(update={"train": source})
+        return read(training_source(self._config.model_copy(update={"prompts": prompts})), record)
+
+    def _read_given(self) -> Iterator[Prompt | Failure]:
+        """With `missing: keep`, a prompt's new responses join those that readers have of it."""
+        request, base = self._request, self._base
+
+        def rows() -> Iterator[Prompt | Failure]:
+            for _, source in sorted(request.days.sources.items()):
+                yield from self._rows(source, GivenPrompt)
+
+        if self._config.refresh.missing != "keep" or base.latest is None:
+            return grouped(rows())
+        untouched = self._promoted.keys() - {row.prompt_id for row in rows()}
+        return grouped(chain(stored_prompts(base.table, base.latest, untouched), rows()))
 
     def _missing(self, seen: set[str]) -> Iterator[Prompt]:
         """Prompts that the data does not have, and that stay: the table's, and those that it should have.

@@ -20,17 +20,21 @@ from rayflow.config.refresh import RefreshConfig
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt
 from rayflow.errors import ArtifactError, ConfigError
+from rayflow.models.chat.episode import episodes_of
 from rayflow.models.resolve import model_digest
 from rayflow.pipeline.checks.data import Looked
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.base import Stage
+from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.rewards.base import RewardNeeds, reward_needs
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.paths import Place
 
 STAGES = ("prompts", "sample", "score", "select", "pair")
+_GIVEN = {"model": "given", "content": "given"}
+"""The policy of responses that were made elsewhere, whichever model is in service."""
 TODO_LAYOUT = "rayflow.refresh.todo:Todo"
 
 
@@ -103,7 +107,7 @@ def settings_of(plan: Plan) -> dict[str, dict[str, Any]]:
     # An endpoint's model has no weights here.
     content = model_digest(sample.model) if sample.models else sample.engine_options.identity()
     return {
-        "policy": {"model": sample.model, "content": content},
+        "policy": {"model": sample.model, "content": content} if isinstance(sample, SampleStage) else _GIVEN,
         "sampling": {"sample": sample.identity()},
         "reward": part("score"),
         "selection": part("select", "pair"),
@@ -129,7 +133,8 @@ def policy_identity(digest: Any) -> str:
 
 def content_of(prompt: Prompt) -> str:
     """Hash of everything that a row has from its prompt: a reward may read the target."""
-    return fingerprint({"prompt": prompt.prompt_id, "target": prompt.target})
+    episodes = {"episodes": list(map(asdict, found))} if (found := episodes_of(prompt.metadata)) else {}
+    return fingerprint({"prompt": prompt.prompt_id, "target": prompt.target, **episodes})
 
 
 def needs_of_reward(config: RefreshConfig) -> RewardNeeds:

@@ -42,7 +42,8 @@ def fill_samples(plan: Plan, rows_for: Callable[[SampleStage, set[str]], Iterabl
         The number of prompts that got responses.
     """
     stage, prompts = plan.stages["sample"], plan.artifacts["prompts"]
-    assert isinstance(stage, SampleStage)
+    if not isinstance(stage, SampleStage):  # given responses come with their prompts
+        return 0
     target = as_written(plan.artifacts["sample"])
     target.code = plan.artifacts["sample"].code
     if target.committed:

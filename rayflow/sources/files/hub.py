@@ -20,7 +20,7 @@ import yaml
 from rayflow.errors import DataError, MissingPackageError
 from rayflow.sources.files.directories import data_among, is_data
 from rayflow.sources.files.patterns import matching_files
-from rayflow.sources.files.splits import hub_split
+from rayflow.sources.files.splits import HUB_SPLITS, hub_split
 from rayflow.sources.files.suffixes import FORMS, PACKED, form_of
 from rayflow.storage.bounded_yaml import BoundedLoader
 from rayflow.storage.bundled import provided
@@ -120,8 +120,12 @@ def _by_names(name: str, files: Sequence[str], config: str | None, split: str | 
             f"'{name}' on the Hub has several configurations: set 'config' to one of {', '.join(folders)}."
         )
     where = f"{name} on the Hub"
-    if split and (own := hub_split([path for path in paths if is_data(path)], split)):
+    data = list(filter(is_data, paths))
+    if split and (own := hub_split(data, split)):
         return list(map(str, data_among(own, where, None, is_of_one=True)))
+    if split in HUB_SPLITS:  # train/test.jsonl is no test split
+        taken = {path for other in HUB_SPLITS for path in hub_split(data, other)}
+        paths = [path for path in paths if path not in taken]
     return list(map(str, data_among(paths, where, split)))
 
 

@@ -18,7 +18,7 @@ _SPLIT = re.compile(
 _IS_HELD_OUT = re.compile(rf"({_HELD_OUT})\d?([-_. ]|$)", re.IGNORECASE)
 _PART = re.compile(r"-\d+-of-\d+$")
 """Behind the name of a split that lies in several files."""
-_HUB_KEYWORDS = {
+HUB_SPLITS = {
     "train": "train|training",
     "validation": "validation|valid|dev|val",
     "test": "test|testing|eval|evaluation",
@@ -43,7 +43,7 @@ def hub_split(files: Sequence[PurePath], split: str) -> list[PurePath]:
                     re.search(rf"(^|[-._ 0-9])({keywords})([-._ 0-9]|$)", part) for part in file.parts[parts]
                 )
             ]
-            for name, keywords in _HUB_KEYWORDS.items()
+            for name, keywords in HUB_SPLITS.items()
         }
         if any(by_split.values()):
             return by_split.get(split, [])

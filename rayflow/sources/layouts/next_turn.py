@@ -86,9 +86,9 @@ def next_turns(
             messages.pop()  # the row's own target stands before the chosen answer
             recorded = recorded or ParsedTurn(answer(values["target"], "target"))
     elif recorded is None and len(completion := conversation(values.get("target")) or ()) > 1:
-        messages = messages_of([*_turns(values), *completion])
+        messages = messages_of([*turns_of(values), *completion])
     else:
-        messages = messages_of(_turns(values))
+        messages = messages_of(turns_of(values))
         if recorded is None and has(values, "target"):
             recorded = ParsedTurn(answer(values["target"], "target"))
 
@@ -127,7 +127,7 @@ def _up_to_choice(values: dict[str, Any]) -> list[Turn]:
     answers = (values[key] for key in ("chosen", "rejected"))
     both = [conversation(each) or [{"role": "assistant", "content": each}] for each in answers]
     chosen, rejected = (
-        messages_of([*_turns(values), *each] if each[0]["role"] == "assistant" else each) for each in both
+        messages_of([*turns_of(values), *each] if each[0]["role"] == "assistant" else each) for each in both
     )
     shared = len(list(takewhile(lambda pair: pair[0] == pair[1], zip(chosen, rejected, strict=False))))
     if not shared:
@@ -135,7 +135,8 @@ def _up_to_choice(values: dict[str, Any]) -> list[Turn]:
     return chosen[: shared + 1]
 
 
-def _turns(values: dict[str, Any]) -> list[Any]:
+def turns_of(values: dict[str, Any]) -> list[Any]:
+    """The conversation of a row with the layouts' names; a plain prompt is one message of the user."""
     key, given = first_of(values, "messages", "prompt")
     if is_empty(given) or (isinstance(given, str) and not given.strip()):
         raise RowError(EMPTY_PROMPT, "the prompt is empty")

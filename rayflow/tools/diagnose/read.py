@@ -114,7 +114,7 @@ def _first_draw(plan: Plan) -> list[Artifact]:
     Raises:
         ArtifactError, ConfigError: see `diagnose_run`.
     """
-    if plan.config.source != "sampled":
+    if not plan.config.selects:
         raise ConfigError(
             f"{plan.config.root} trains on dataset responses (source {plan.config.source}): without scored "
             "samples there is no beta to choose."

@@ -10,6 +10,7 @@ import json
 import os
 import shutil
 import struct
+import sys
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -23,9 +24,10 @@ from rayflow.config import load_config
 from rayflow.config.refresh import GateOptions, PromoteOptions, RefreshConfig, RetentionOptions
 from rayflow.core.rows import Responses
 from rayflow.errors import ArtifactError, ConfigError, DataError
+from rayflow.evaluation.limits import guard_rates
 from rayflow.refresh import history, night
 from rayflow.refresh.model.deploy import DeployError
-from rayflow.refresh.model.gate import _guard_rates, failed_checks, judge_model
+from rayflow.refresh.model.gate import failed_checks, judge_model
 from rayflow.refresh.model.serving import model_in_service, read_pointer
 from rayflow.refresh.model.training import Training, train_config
 from rayflow.refresh.operations import deploy_model, promote_model, rollback_model, rollback_table
@@ -141,7 +143,7 @@ def test_the_bars(settings: dict, measured: dict, benchmarks: dict, signs: list,
 def test_guards_are_counted_from_the_responses() -> None:
     texts = ("Sure.", "The sea is wide and the sea has many ships that sail on it")
     row = Responses(prompt_id="p", prompt="Tell me of the sea.", messages=(), target=None, responses=texts)
-    rates = _guard_rates([RewardNeeds(guards=Guards())] * 2, (row,))
+    rates = guard_rates([RewardNeeds(guards=Guards())] * 2, (row,))
     assert rates == {"guard: too short": 0.5, "guard: off topic": 0.5}
 
 
@@ -257,6 +259,57 @@ def test_a_rollback_deploys_and_the_bad_models_rows_are_sampled_again(loop: Loop
         loop.night(4, [], "model=other")
     rollback_model(loop.root.root, 0, deploys=False)
     assert loop.night(4, [], "model=other").model_in_service == "other" and loop.deployed() == [1, 2, 1, 0]
+
+
+def test_a_rollback_holds_until_a_person_lifts_it(loop: Loop) -> None:
+    loop.night(1, range(20, 24))
+    rollback_model(loop.root.root)
+    entry = loop.night(2, range(24, 27))
+    assert entry.exit_code == 3 and "--promote-model" in entry.reasons[0] and loop.deployed() == [1, 2, 1]
+    promote_model(loop.root.root, 1)
+    assert loop.night(3, range(27, 30)).model.status == "promoted" and loop.deployed() == [1, 2, 1, 4]
+
+
+def edited_reward(loop: Loop, monkeypatch: pytest.MonkeyPatch, expression: str) -> str:
+    monkeypatch.chdir(loop.folder)
+    monkeypatch.syspath_prepend(loop.folder)
+    monkeypatch.delitem(sys.modules, "edited", raising=False)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    Path("edited.py").write_text(f"def score(prompt, response):\n    return {expression}\n")
+    return "reward={kind: function, function: 'edited:score'}"
+
+
+def test_an_edited_reward_scores_every_models_rows_again_and_must_keep_their_order(
+    loop: Loop, monkeypatch
+) -> None:
+    drifts = [
+        f"refresh.gate.{name}=null" for name in ("max_reward_shift", "max_reward_distance", "max_reversed")
+    ]
+    reward = edited_reward(loop, monkeypatch, "len(response) / 10")
+    loop.night(1, range(20, 24), reward, *drifts)
+    before = [(row["responses"], row["policy"]) for row in loop.rows()]
+    loop.asked()
+    edited_reward(loop, monkeypatch, "0.1 * len(response)")
+    loop.win_rate = 0.5
+    entry = loop.night(2, [], reward)
+    assert entry.table.status == "promoted" and "edited" in entry.warnings[0] and not loop.asked()
+    assert [(row["responses"], row["policy"]) for row in loop.rows()] == before
+    edited_reward(loop, monkeypatch, "-len(response)")
+    for day in (3, 4):
+        entry = loop.night(day, [], reward, *drifts[:2])
+        assert (
+            entry.table.status == "held_back"
+            and "code was edited, and it now reverses 100" in entry.reasons[0]
+        )
+
+
+def test_a_day_that_grows_after_its_refresh_is_read_again(loop: Loop) -> None:
+    loop.night(1, [])
+    loop.bring(1, range(20, 22))
+    assert DAYS[1] in loop.night(2, []).warnings[0] and len(loop.rows()) == 22
+    assert not loop.night(3, [30]).warnings
+    assert loop.night(3, [30, 31]).table.rows == 24
+    assert loop.night(3, [30, 31]).repeated
 
 
 @pytest.mark.parametrize("undo", [rollback_model, rollback_table])
