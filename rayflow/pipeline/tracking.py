@@ -28,8 +28,19 @@ from rayflow.storage.paths import Place, copy, local
 from rayflow.tracking.base import TrackedRun, Tracker
 
 FILE = "tracking.json"
-_SECTIONS = ("evaluation", "selection", "pairing", "training", "reference", "quality", "benchmarks", "gains")
-_SECTIONS += ("choice", "second_opinions", "drift")
+_SECTIONS = (
+    "evaluation",
+    "selection",
+    "pairing",
+    "training",
+    "reference",
+    "quality",
+    "benchmarks",
+    "gains",
+    "choice",
+    "second_opinions",
+    "drift",
+)
 _FILES = ("config.yaml", "summary.json", "report.html")
 RETRY_S = 300.0
 """How long a tracker that has failed is left alone: each attempt may block a training step until it times out."""

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from rayflow.config import PromptSource
 from rayflow.config.load import load_options
-from rayflow.core.rows import Prompt
+from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import ConfigError, DataError
 from rayflow.sources.columns.names import is_empty, standard
 from rayflow.sources.files.locate import read_rows
@@ -67,9 +67,8 @@ def fitted(text: str, table: Table, reward: str, folder: Path) -> tuple[str, lis
     outcomes = list(islice(read(_source(table.path, template), Prompt), _ROWS))
     is_usable = any(isinstance(each, Prompt) for each in outcomes)
     if not is_usable and (table.template or not outcomes):
-        raise DataError(
-            f"{table.path} has no usable row. {outcomes[0].detail if outcomes else 'It is empty'}"
-        )  # type: ignore[union-attr]
+        first = next((each.detail for each in outcomes if isinstance(each, Failure)), "It is empty")
+        raise DataError(f"{table.path} has no usable row. {first}.")
     path = os.path.relpath(table.path, folder) if os.path.exists(table.path) else table.path
     lines = [f"path: {_quoted(path)}", "chat: true"]
     if is_usable and template:

@@ -70,7 +70,7 @@ class Chooser:
         Returns:
             How many validation prompts have a win share, and their mean unless they are too few.
         """
-        if step % self._options.every_steps and step != total:
+        if step % (self._options.every_steps or total) and step != total:
             return {}
         folder = self._of(step)
         self._backend.save_model(folder, self._job.model_path, self._probe)

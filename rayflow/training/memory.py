@@ -312,6 +312,11 @@ def chosen_for(
                 recomputing = made.model_copy(update={"gradient_checkpointing": True})
                 more = most_tokens(size, recomputing, workers, room, sizes)
                 is_fast = sizes.work(tokens) <= 4 / 3 * sizes.work(more)
+            elif is_fast and (stage, recompute) == (1, True) and (2, True) in order and 2 in stages:
+                # ZeRO-1 saves an all-reduce in every pass, which is not worth smaller passes at the memory's edge.
+                is_fast = tokens >= most_tokens(
+                    size, made.model_copy(update={"zero_stage": 2}), workers, room, sizes
+                )
         between_steps = state_bytes(size, made, workers) + _LIBRARIES + beside
         if is_fast and max(training_bytes(size, made, workers, sizes), between_steps) <= room:
             break

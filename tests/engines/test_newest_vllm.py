@@ -65,7 +65,7 @@ def configurations(model: str, adapter: str) -> None:
         def start(self, *arguments, started=started, **named):
             inspect.signature(real).bind(self, *arguments, **named)
             started.append(arguments)
-            self.output_processor = OutputProcessor(None, log_stats=False)
+            self.output_processor = OutputProcessor(None, collect_stats=False)
 
         engine = ours.VllmEngine(ours.VllmEngine.Config(**settings))
         engine.stay_resident()

@@ -80,6 +80,24 @@ def test_the_variants_pass_a_dry_run(line: str) -> None:
     assert "-train " in dry_run(*arguments, "--set", nodes_of(Path(arguments[0]).stem))
 
 
+def test_the_trial_writes_a_checkpoint() -> None:
+    (line,) = [line for line in RUNS if "name=trial" in line]
+    output = dry_run(*shlex.split(line), "--set", nodes_of("8b-node"))
+    assert float(re.search(r"^train .* GiB +([\d.]+) GiB", output, re.MULTILINE)[1]) > 115
+
+
+def test_two_nodes_take_zero_1_with_checkpointing_where_it_fits() -> None:
+    nodes = "compute.nodes=[{name: node, count: 2, num_cpus: 64, num_gpus: 8, gpu: H100}]"
+    settings = (
+        nodes,
+        "compute.train.num_workers=16",
+        "sample.max_tokens=4096",
+        "sample.engine.max_model_len=8192",
+    )
+    output = dry_run("jobs/configs/gpu/8b-node.yaml", *(f"--set={each}" for each in settings))
+    assert "zero_stage=1, gradient_checkpointing=true" in output
+
+
 def test_own_data_replaces_the_dataset_and_the_reward_model(stand_ins: Path) -> None:
     pytest.importorskip("math_verify")
     for name, numbers in (("problems", range(64)), ("held-out", range(64, 80))):

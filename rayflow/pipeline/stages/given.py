@@ -179,7 +179,7 @@ class EpisodeScoreStage(GivenScoreStage):
         return view(SampledResponses, Scores)
 
     @property
-    def writes(self) -> type[Row]:
+    def writes(self) -> type[Row]:  # type: ignore[override]
         """With what the reward says besides; that is empty beside the data's own rewards."""
         reward = build("reward", self.reward_options)
         needs = reward_needs(reward)

@@ -115,6 +115,7 @@ def make_optimizer(options: TrainOptions, parameters: list[torch.nn.Parameter]) 
 
 def learning_rate(options: TrainOptions, step: int, total: int) -> float:
     """Learning rate of optimizer step `step` (0-based) of `total`: a pure function, so a resume is exact."""
+    assert isinstance(options.learning_rate, float | int), "a search gives each training one rate"
     warmup = math.ceil(options.warmup_fraction * total)
     if step < warmup:
         return options.learning_rate * (step + 1) / warmup
