@@ -30,7 +30,7 @@ def small_settings(folder: Path, prompts: Path, model: str) -> dict:
         "select": {"beta": 0.2, "num_accepted": 4},
         "reference": {"precision": "float32"},
         "train": {"learning_rate": 1e-3, "batch_size": 2, "precision": "float32"},
-        "evaluate": {"num_samples": 4, "num_resamples": 100},
+        "evaluate": {"num_samples": 4, "num_resamples": 100, "drift": None},
         "compute": {"runner": "local", "shard_size": 4},
     }
 

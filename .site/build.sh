@@ -1,0 +1,5 @@
+#!/usr/bin/env bash
+# Builds the manual into .site/html/index.html. A broken link, or a page that the navigation lacks, is an error.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+exec "${VENV:-.venv}/bin/python" -m sphinx --quiet --fresh-env --fail-on-warning --conf-dir .site . .site/html
