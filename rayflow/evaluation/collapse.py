@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -122,15 +122,27 @@ def collapse(
     """Compare (policy, baseline) responses by prompt; `topic_column` is used where a row has it."""
     policy, baseline = zip(*rows[:: -(-len(rows) // MAX_PROMPTS)], strict=True)
     stats = _text_stats(baseline, topic_column), _text_stats(policy, topic_column)
-    return Collapse(*stats, _shared_phrase(baseline, policy, phrase_rise, phrase_min_prompts))
+    return Collapse(*stats, _shared_phrase(baseline, policy, phrase_rise, phrase_min_prompts, _own_phrases))
+
+
+def echo(
+    rows: Sequence[tuple[Responses, Responses]], max_rise: float, min_prompts: int
+) -> SharedPhrase | None:
+    """A shared phrase that is the prompts' own but for one word, as when responses begin "In one sentence, the"."""
+    policy, baseline = zip(*rows, strict=True)
+    return _shared_phrase(baseline, policy, max_rise, min_prompts, _echoes)
 
 
 def _shared_phrase(
-    baseline: Sequence[Responses], policy: Sequence[Responses], max_rise: float, min_prompts: int
+    baseline: Sequence[Responses],
+    policy: Sequence[Responses],
+    max_rise: float,
+    min_prompts: int,
+    phrases_of: Callable[[Responses], set[str]],
 ) -> SharedPhrase | None:
     """The phrase whose frequency rose most, if it rose by more than `max_rise`."""
     before, after = (
-        Counter(phrase for row in rows for phrase in _own_phrases(row)) for rows in (baseline, policy)
+        Counter(phrase for row in rows for phrase in phrases_of(row)) for rows in (baseline, policy)
     )
     frequent = sorted(phrase for phrase, num in after.items() if num >= min_prompts)
     text = max(frequent, key=lambda phrase: after[phrase] - before[phrase], default="")
@@ -147,6 +159,15 @@ def _own_phrases(row: Responses) -> set[str]:
         return {" ".join(words[at : at + PHRASE_WORDS]) for at in range(len(words) - PHRASE_WORDS + 1)}
 
     return phrases("".join(row.responses[:1])) - phrases(row.text)
+
+
+def _echoes(row: Responses) -> set[str]:
+    asked = f" {' '.join(split_words(row.text))} "
+    return {
+        phrase
+        for phrase in _own_phrases(row)
+        if f" {phrase.partition(' ')[2]} " in asked or f" {phrase.rpartition(' ')[0]} " in asked
+    }
 
 
 def _text_stats(rows: Sequence[Responses], topic_column: str | None) -> TextStats:

@@ -10,7 +10,7 @@ from typing import Any
 from rayflow.core.formatting import percent
 from rayflow.core.rows import Responses
 from rayflow.errors import RewardError
-from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse
+from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse, echo
 from rayflow.evaluation.drift import Drift
 from rayflow.rewards.base import RewardNeeds, guard_faults, reward_needs
 from rayflow.rewards.verifiers.base import ConclusiveOptions
@@ -80,6 +80,8 @@ def _of_collapse(limits: LimitOptions, pairs: Pairs, topic_column: str | None) -
     for fault, before, after in found.faults:
         if _has_risen(before, after, limits.max_fault_rise, pairs):
             yield "max_fault_rise", _rise(fault, before, after)
+    if limits.max_fault_rise is not None and (phrase := echo(pairs, limits.max_fault_rise, min_prompts)):
+        yield "max_fault_rise", _rise(f'echo the prompt with "{phrase.text}"', phrase.baseline, phrase.policy)
     if phrase := found.shared_phrase:
         yield "max_phrase_rise", _rise(f'contain "{phrase.text}"', phrase.baseline, phrase.policy)
 

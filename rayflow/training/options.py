@@ -48,7 +48,7 @@ class LimitOptions(Options):
     """
 
     max_drift: float | None = Field(default=0.05, gt=0)
-    max_guard_rise: float | None = Field(default=0.05, ge=0, le=1)
+    max_guard_rise: float | None = Field(default=0.1, ge=0, le=1)
     max_fault_rise: float | None = Field(default=0.15, ge=0, le=1)
     max_phrase_rise: float | None = Field(default=0.25, gt=0, le=1)
     min_length_ratio: float | None = Field(default=0.66, ge=0, le=1)
