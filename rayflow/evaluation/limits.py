@@ -80,10 +80,10 @@ def _of_collapse(limits: LimitOptions, pairs: Pairs, topic_column: str | None) -
     for fault, before, after in found.faults:
         if _has_risen(before, after, limits.max_fault_rise, pairs):
             yield "max_fault_rise", _rise(fault, before, after)
-    if limits.max_fault_rise is not None and (phrase := echo(pairs, limits.max_fault_rise, min_prompts)):
-        yield "max_fault_rise", _rise(f'echo the prompt with "{phrase.text}"', phrase.baseline, phrase.policy)
     if phrase := found.shared_phrase:
         yield "max_phrase_rise", _rise(f'contain "{phrase.text}"', phrase.baseline, phrase.policy)
+    elif limits.max_fault_rise is not None and (phrase := echo(pairs, limits.max_fault_rise, min_prompts)):
+        yield "max_fault_rise", _rise(f'echo the prompt with "{phrase.text}"', phrase.baseline, phrase.policy)
 
 
 def _rise(fault: str, before: float, after: float) -> str:

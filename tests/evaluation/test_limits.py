@@ -32,7 +32,11 @@ def sentence(i: int) -> str:
 def broken(after, num_prompts: int = 12, drift=LEVEL, reward=None, **limits) -> dict[str, str]:
     def row(i: int, text: str) -> Responses:
         return Responses(
-            prompt_id=str(i), prompt=f"Describe town{i}", messages=(), target=None, responses=(text,)
+            prompt_id=str(i),
+            prompt=f"Describe town{i} in a few words",
+            messages=(),
+            target=None,
+            responses=(text,),
         )
 
     pairs = [(row(i, after(i)), row(i, sentence(i))) for i in range(num_prompts)]
@@ -51,20 +55,30 @@ def test_a_new_shared_phrase_is_found_on_a_few_prompts_and_can_be_allowed() -> N
     assert broken(echoing, max_phrase_rise=None) == {}
 
 
+def test_an_echo_of_the_instruction_breaks_a_lower_limit_than_another_phrase() -> None:
+    def fifth(opening: str):
+        return lambda i: ("" if i % 5 else opening) + sentence(i)
+
+    assert broken(fifth("A few words, then: "), 50) == {
+        "max_fault_rise": '20% of responses echo the prompt with "a few words then" (before: 0%)'
+    }
+    assert broken(fifth("Here it is, then: "), 50) == {}
+
+
 def test_one_word_is_a_collapse_unless_a_gold_answer_decides() -> None:
     assert set(broken(lambda i: "billing")) == {"min_length_ratio", "max_fault_rise"}
     assert broken(lambda i: "billing", reward="exact") == {}
 
 
 def test_a_guard_must_rise_beyond_sampling_noise() -> None:
-    def tenth_short(i: int) -> str:
-        return sentence(i) if i % 10 else f"town{i}"
+    def fifth_short(i: int) -> str:
+        return sentence(i) if i % 5 else f"town{i}"
 
     reward = {"kind": "rule", "function": "tests.pipeline.conftest:even", "guards": {}}
-    assert broken(tenth_short, 10, reward=reward) == {}
+    assert broken(fifth_short, 10, reward=reward) == {}
     assert (
-        "10% of responses fail 'guard: too short'"
-        in broken(tenth_short, 100, reward=reward)["max_guard_rise"]
+        "20% of responses fail 'guard: too short'"
+        in broken(fifth_short, 100, reward=reward)["max_guard_rise"]
     )
 
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import shutil
+import subprocess
+import sys
 import zlib
 from pathlib import Path
 
@@ -177,6 +180,53 @@ def test_a_later_round_begins_at_the_winner_and_measures_drift_from_the_first_mo
     assert first["candidates"][1]["learning_rate"] == 0.02 != first["learning_rate"]
     assert second["candidates"][1]["learning_rate"] == first["learning_rate"]
     assert second["candidates"][0]["drift"] == pytest.approx(summary["rounds"][0]["drift"]["kl"])
+
+
+@pytest.mark.long
+def test_nights_begin_at_the_last_winner_and_keep_the_limit_on_drift_from_model_0(
+    tmp_path, tiny_model
+) -> None:
+    choose = {"limits": NO_LIMITS, "first_rate": 0.002, "scales": [], "num_samples": 8}
+    settings = settings_of(tmp_path, tiny_model, learning_rate="auto", choose=choose)
+    gate = dict.fromkeys(("max_reward_shift", "max_reward_distance", "max_length_drift"))
+    settings["refresh"] = {"gate": gate, "promote": {"resample": 1, "check_collapse": False}}
+    settings["evaluate"]["rewards"] = {"same": reward("letters")}
+    first = rayflow.refresh(settings, date="2026-12-01").model
+    before = json.loads(Path(first.report).with_name("summary.json").read_text())
+    # Each night may now drift a tenth as far as the first one did. A step from model 1 would pass.
+    choose["limits"] = NO_LIMITS | {"max_drift": before["drift"]["kl"] / 10}
+    second = rayflow.refresh(settings, date="2026-12-02").model
+    start, tried, *_ = json.loads(Path(second.report).with_name("summary.json").read_text())["choice"][
+        "candidates"
+    ]
+    assert (first.status, second.status) == ("promoted", "held_back") and "No better model" in second.reasons[
+        -1
+    ]
+    assert first.win_rate == before["second_opinions"]["same"]["win_rate"]
+    assert start["drift"] == pytest.approx(before["drift"]["kl"])
+    assert tried["learning_rate"] == before["choice"]["learning_rate"]
+
+
+@pytest.mark.slow
+@pytest.mark.trainer
+def test_two_resident_trainers_search_and_stay_close_as_one_process_does(
+    tmp_path, tiny_model, ray_home
+) -> None:
+    choose = {"limits": NO_LIMITS, "scales": [0.5], "num_samples": 16}
+    settings = settings_of(tmp_path, tiny_model, learning_rate=[1e-5, 3e-3], choose=choose, stay_close=1)
+    _, alone = run(settings)
+    compute = {"shard_size": 32, "train": {"num_workers": 2, "num_cpus": 0.5}, "sample": {"num_cpus": 0.5}}
+    (tmp_path / "ray.json").write_text(json.dumps(settings | {"name": "ray", "compute": compute}))
+    environment = os.environ | {"HOME": str(ray_home), "PYTHONPATH": str(Path(__file__).parents[2])}
+    command = [sys.executable, "-m", "rayflow", "run", tmp_path / "ray.json"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True)
+    assert done.returncode == 0 and "restart at every step" not in done.stderr, done.stdout + done.stderr
+    found = json.loads((tmp_path / "runs/ray/summary.json").read_text())
+    assert found["choice"]["learning_rate"] == alone["choice"]["learning_rate"] == 3e-3
+    # Each worker adds an ordinary prompt of its own, so the two are alike and not equal.
+    drifts = [each["choice"]["candidates"][2]["drift"] for each in (found, alone)]
+    assert drifts[0] == pytest.approx(drifts[1], rel=0.3)
+    assert len(list(tmp_path.glob("runs/ray/logs/resident-*.log"))) == 2
 
 
 def test_staying_close_cuts_the_drift_on_prompts_that_it_does_not_train_on(tmp_path, tiny_model) -> None:
