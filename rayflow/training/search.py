@@ -120,4 +120,10 @@ def _next_rate(trained: dict[float, Candidate], best: Candidate | None) -> float
         return None
     if best is not None and not trained[high].broken and (best.learning_rate == high or is_negligible(high)):
         return 2 * high
-    return low / 2 if (best is None or best.learning_rate == low) and not is_negligible(low) else None
+    # A higher rate may have beaten the first one by chance, which must not hide the rates below it.
+    is_tied = (
+        best is not None and low == next(iter(trained)) and (trained[low].high or 0) >= (best.win_rate or 1)
+    )
+    return (
+        low / 2 if (best is None or best.learning_rate == low or is_tied) and not is_negligible(low) else None
+    )

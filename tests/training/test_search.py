@@ -63,6 +63,15 @@ def test_a_list_is_tried_in_full_and_the_starting_model_wins_unless_it_is_beaten
     assert names(candidates) == ["3e-05", "1e-06"] and winner(candidates) is START
 
 
+@pytest.mark.parametrize(("high", "then"), [(0.72, (5e-6, 1.0)), (0.66, (2e-5, 0.7))])
+def test_a_lower_rate_is_tried_unless_a_higher_one_is_clearly_better(high, then) -> None:
+    rates = {1e-5: 0.64, 2e-5: 0.7, 4e-5: 0.6}
+    tried = [
+        Candidate(learning_rate=rate, win_rate=wins, high=high, drift=0.01) for rate, wins in rates.items()
+    ]
+    assert next_point([START, *tried], TrainOptions(learning_rate="auto"), 1e-5) == then
+
+
 def test_after_a_divergence_the_rate_is_lowered_and_nothing_is_averaged() -> None:
     diverged = Candidate(learning_rate=1e-5, broken={DIVERGED: "not finite"})
     assert next_point([START, diverged], TrainOptions(learning_rate="auto"), 1e-5) == (5e-6, 1.0)
