@@ -34,7 +34,7 @@ train:
   loss: {kind: cross_entropy}
   batch_size: 4             # prompts per optimizer step
   num_epochs: 2
-  learning_rate: 1.0e-4     # large, since there are few steps
+  learning_rate: 4.0e-5     # `auto` would search, which takes several trainings
   precision: float32
   checkpoint_every_steps: 0
 

@@ -14,6 +14,11 @@ from typing import Any
 NAMES = "Copper Silver Maple Harbor Willow Amber Granite Falcon Cedar Meadow Lantern Orchard Thistle Marble Juniper"
 BUILDINGS = "Kettle Gate Corner House Bridge Hall Court Mill"
 TOWNS = "Ashford Bexley Corby Dunmore Elgin Fenwick Galway Hexham Ingleton Jarrow Kendal Ludlow"
+VALIDATION_TOWNS = (
+    "Alnwick Bangor Buxton Crewe Dover Ely Falmouth Frome Goole Hove Ilkley Keswick Lewes Malton Newark Oban Penrith "
+    "Ripon Selby Thirsk Truro Ware Whitby Yeovil"
+)
+"""The model's wording depends on the town, so with a few towns the validation prompts would be a few cases."""
 KINDS = {
     "restaurant": {"food": "Thai Greek Mexican Polish Korean", "closed on": "Monday Tuesday Sunday"},
     "hotel": {"rooms": "24 38 56 112", "has": "sauna garden gym library"},
@@ -31,7 +36,8 @@ def facts(part: int, num_prompts: int, num_kinds: int) -> Rows:
     while len(rows) < num_prompts:
         kind = list(KINDS)[len(rows) % num_kinds]
         name = f"{draw.choice(NAMES.split()[part::3])} {draw.choice(BUILDINGS.split())}"
-        values = {"name": name, "town": draw.choice(TOWNS.split()[part::3])}
+        towns = VALIDATION_TOWNS.split() if part == 1 else TOWNS.split()[part::3]
+        values = {"name": name, "town": draw.choice(towns)}
         values |= {key: draw.choice(options.split()) for key, options in KINDS[kind].items()}
         listed = "; ".join(f"{key}: {value}" for key, value in values.items())
         text = f"Describe this {kind} in one sentence with all of these facts. {listed}"
