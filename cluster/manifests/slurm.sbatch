@@ -84,7 +84,7 @@ node_ip() {
 
 # One task on each node. It ends with its job step: `ray stop` would also end the user's other jobs on the node.
 start_ray() {
-  local index=0 role=(--head --port="${head#*:}" --include-dashboard=false) gpus directory ray
+  local index=0 role=(--head --port="${head#*:}" --ray-client-server-port="$client_port" --include-dashboard=false) gpus directory ray
   [ "$1" = head ] || index=$((SLURM_PROCID + 1)) role=(--address="$head")
   gpus="${node_gpus[index]}"
   gpus=$((gpus < ${SLURM_GPUS_ON_NODE:-gpus} ? gpus : ${SLURM_GPUS_ON_NODE:-gpus}))
@@ -161,7 +161,8 @@ RAY_AUTH_TOKEN="$(python -c 'import secrets; print(secrets.token_hex(32))')"
 export RAY_AUTH_MODE=token RAY_AUTH_TOKEN
 # Python starts slowly from a shared file system.
 export RAY_raylet_start_wait_time_s=300 RAY_agent_register_timeout_ms=300000
-head="$(node_ip):$(python -c 'import socket; s = socket.socket(); s.bind(("", 0)); print(s.getsockname()[1])')"
+read -r port client_port < <(python -c 'import socket; s = [socket.create_server(("", 0)) for _ in "ab"]; print(*(each.getsockname()[1] for each in s))')
+head="$(node_ip):$port"
 [ -n "${head%:*}" ] || { say "$SLURMD_NODENAME has no IPv4 address that other nodes could reach."; exit 1; }
 failure_logs="$SLURM_SUBMIT_DIR/$SLURM_JOB_NAME-$SLURM_JOB_ID-ray-logs"
 cpus="${SLURM_CPUS_PER_TASK:-$SLURM_CPUS_ON_NODE}"
@@ -169,7 +170,7 @@ cpus="${SLURM_CPUS_PER_TASK:-$SLURM_CPUS_ON_NODE}"
 # start_nodes ROLE NUMBER TOTAL OPTION: starts Ray in a job step, and waits until the cluster has TOTAL nodes.
 start_nodes() {
   srun --nodes="$2" --ntasks="$2" --ntasks-per-node=1 --cpus-per-task="$cpus" --kill-on-bad-exit=1 --export=ALL \
-    --job-name="ray-$1" "$4" bash -c "$(declare -p node_gpus node_resources head cpus failure_logs; declare -f node_ip save_logs start_ray); start_ray $1" &
+    --job-name="ray-$1" "$4" bash -c "$(declare -p node_gpus node_resources head client_port cpus failure_logs; declare -f node_ip save_logs start_ray); start_ray $1" &
   steps+=($!)
   python - "$head" "$3" <<'PYTHON' &
 import logging, socket, sys, time

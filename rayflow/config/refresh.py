@@ -39,7 +39,7 @@ class GateOptions(Options):
             reward passes only if this check passes and the model or the sampling has changed. If null, every large
             rise is held back.
         max_reversed: after an edit of the reward's code, the maximum fraction of the promoted responses' preferences
-            that it reverses. After a change of the reward's settings, the limit is at least 0.5.
+            that it reverses.
     """
 
     max_reward_shift: float | None = Field(default=0.5, gt=0)

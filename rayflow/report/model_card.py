@@ -141,7 +141,7 @@ def serve_command(model: Place) -> str:
     if _serving(model):
         return f"rayflow merge {path} merged && vllm serve merged --host 127.0.0.1"
     name, _, revision = base.partition("@") if is_hub_id(base) else (base, "", "")
-    rank = max(16, 1 << (adapter_config(str(model))["r"] - 1).bit_length())
+    rank = max(16, 1 << (adapter_config(str(model)).get("r", 8) - 1).bit_length())
     options = f"{f' --revision {revision}' if revision else ''} --enable-lora --max-lora-rank {rank}"
     return f"vllm serve {shlex.quote(name)}{options} --lora-modules trained={path} --host 127.0.0.1"
 

@@ -241,7 +241,7 @@ def summary_of(data: JobReport, notes: Sequence[str], content: Mapping[str, Any]
         `failures`: list of `stage`, `reason`, `count`, `example`, `kept`, `dropped`;
         `sources`: of each stage that mixed several, the rows of each;
         `timings`: list of `stage`, `seconds`, `rows`, `tokens`, `peak_memory_bytes`, `step_tokens_per_second`,
-        `peak_gpu_bytes`;
+        and `peak_gpu_bytes` where it was measured;
         `total_seconds`, `versions`, `notes`; `estimates` by stage if it had GPUs; `spend` if an endpoint was used;
         `running` while a stage is unfinished.
     """
@@ -254,7 +254,10 @@ def summary_of(data: JobReport, notes: Sequence[str], content: Mapping[str, Any]
             **content,
             "failures": [asdict(failure) for failure in data.failures],
             "sources": {stage: dict(rows) for stage, rows in data.sources.items()},
-            "timings": [asdict(timing) for timing in data.timings],
+            "timings": [
+                {key: value for key, value in asdict(timing).items() if value or key != "peak_gpu_bytes"}
+                for timing in data.timings
+            ],
             **({"estimates": {k: asdict(v) for k, v in data.estimates.items()}} if data.estimates else {}),
             "total_seconds": data.total_seconds,
             **({"spend": data.spend.numbers()} if data.spend else {}),

@@ -290,6 +290,9 @@ def lead(data: ReportData) -> str:
     if verdict is not None and verdict.training is not None:
         right = "" if verdict.training.is_binary else gains_lead(data.gains)
         lines = [*verdict_lead(verdict, f"{right} {verdict.training.gain}".strip()), benchmarks]
+        if data.evaluation and (seen := data.evaluation.num_seen):
+            total = words.count(data.evaluation.num_prompts, "evaluation prompt")
+            lines.insert(1, f"It was trained on {seen:,} of the {total}, so the gain may be memorization.")
     else:
         result = _result(data, benchmarks)
         lines = [result] if verdict is None else list(verdict_lead(verdict, result))

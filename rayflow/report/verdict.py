@@ -124,7 +124,7 @@ def verdict_section(
     """From what is committed; None until training has ended. `pairs` are the evaluation's responses."""
     config = plan.config
     assert isinstance(config, RunConfig)
-    if not plan.artifacts["train"].committed:
+    if "train" not in plan.artifacts or not plan.artifacts["train"].committed:
         return None
     candidates, drift = candidates_of(plan.artifacts["train"]), drift_of(plan.artifacts)
     # Against targets, a good model may lose. And a missing stage may be the one that finds the damage.

@@ -59,6 +59,8 @@ VALUES = {
     "preferred": DOUBLE,
     "ref_logprobs": SINGLE,
     "sampler_differences": SINGLE,
+    "top_token_ids": INTS,
+    "top_logprobs": SINGLE,
     "letters": INTS,
     "shown_first": SINGLE,
     "shown_second": SINGLE,

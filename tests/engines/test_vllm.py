@@ -19,7 +19,7 @@ import pytest
 from rayflow.engines.base import Generation, SamplingOptions
 from rayflow.engines.transformers import TransformersEngine
 from rayflow.engines.vllm import VllmEngine, _graphs_for_whole_batches, _params
-from rayflow.errors import DataError, EngineDeadError, ModelError, StageError
+from rayflow.errors import ConfigError, DataError, EngineDeadError, ModelError, StageError
 from rayflow.models.vllm.settings import (
     StartLog,
     prepare_environment,
@@ -406,7 +406,7 @@ def test_gpus_that_are_hidden_are_named_before_vllm_looks_for_them(
     gpu_build: None, tiny_model: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
-    with pytest.raises(StageError, match="this worker has none. Set num_gpus: 4"):
+    with pytest.raises(ConfigError, match="this worker has none. Set num_gpus: 4"):
         VllmEngine(VllmEngine.Config(tensor_parallel_size=4)).setup(tiny_model)
 
 

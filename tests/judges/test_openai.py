@@ -185,7 +185,8 @@ def test_an_answer_that_cannot_be_used_fails_the_item(endpoint, reply, message):
     server = endpoint(lambda body, _: reply)
     with pytest.raises(RewardError, match=message):
         asked(server.url)
-    assert len(server.asked) == 1
+    # A rejected request for several answers is tried once more, for one.
+    assert [body.get("n") for body in server.asked] == ([4, None] if reply[0] == 400 else [4])
 
 
 def test_an_endpoint_that_rejects_n_and_top_p_is_asked_one_at_a_time(endpoint):

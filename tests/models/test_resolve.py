@@ -11,6 +11,7 @@ from collections.abc import Callable
 from fnmatch import fnmatch
 from pathlib import Path
 
+import huggingface_hub
 import pytest
 from huggingface_hub import errors
 from requests import Request, Response
@@ -388,3 +389,13 @@ def test_chat_templates_are_found_wherever_a_model_has_them(folder: Path) -> Non
     (folder / "additional_chat_templates").mkdir()
     (folder / "additional_chat_templates" / "tools.jinja").write_text("{{ d }}")
     assert sorted(chat_template(str(folder)).split("\n")) == ["{{ b }}", "{{ c }}", "{{ d }}"]
+
+
+def test_a_hub_id_has_the_chat_template_of_its_files(tiny_model, monkeypatch) -> None:
+    def download(name, file, revision=None):
+        if not (path := Path(tiny_model, file)).exists():
+            raise huggingface_hub.errors.LocalEntryNotFoundError(file)
+        return path
+
+    monkeypatch.setattr(huggingface_hub, "hf_hub_download", download)
+    assert chat_template("some/model") == chat_template(tiny_model) != ""

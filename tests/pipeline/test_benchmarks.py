@@ -213,7 +213,7 @@ def test_an_interrupted_evaluation_resumes_and_gives_pass_at_k(
 
 def test_benchmarks_are_the_part_evaluate(configured: Callable, sums: dict, engines: list[str]) -> None:
     plan = build_run_plan(configured(sums))
-    own = [name for name in plan.stages if name.startswith("bench-")]
+    own = [name for name in plan.stages if name.startswith(("bench-", "drift-"))]
     assert stages_of_parts(plan, only="evaluate") == own
     assert not set(own) & set(stages_of_parts(plan, until="train"))
     assert "bench-sums-result" in run(plan.config, dry_run=True) and engines == []

@@ -425,6 +425,8 @@ def test_a_run_compares_independent_draws_too(tmp_path, tiny_model):
         "valid-sample-sft": "baseline",
         "eval-sample-sft": "baseline",
         "eval-sample-policy": "policy",
+        "drift-sample-start": "ordinary",
+        "drift-sample-policy": "ordinary",
     }
 
 

@@ -38,7 +38,9 @@ def test_the_parts_are_the_whole_run_each_stage_once(settings: dict) -> None:
     assert [stage for part in parts.values() for stage in part] == list(plan.stages)
     assert parts["sample"] == ["prompts", "sample"] and parts["select"] == ["select", "pair"]
     assert parts["train"] == ["reference", "train"]
-    assert parts["evaluate"][-1] == "evaluate" and "eval-sample-policy" in parts["evaluate"]
+    assert parts["evaluate"][-1] == "drift-kl" and {"eval-sample-policy", "evaluate"} <= set(
+        parts["evaluate"]
+    )
 
 
 def test_everything_up_to_a_part_is_the_parts_before_it(settings: dict) -> None:

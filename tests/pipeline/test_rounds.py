@@ -73,7 +73,7 @@ def test_a_round_without_resampling_learns_from_the_same_files(settings: dict) -
 def test_a_second_call_computes_nothing(settings: dict) -> None:
     root, _ = run(settings)
     before = {path: path.stat().st_mtime_ns for path in root.rglob("manifest.json")}
-    assert len(before) == 2 * 13
+    assert len(before) == 2 * 18
     run(settings)
     assert {path: path.stat().st_mtime_ns for path in root.rglob("manifest.json")} == before
 
@@ -191,4 +191,5 @@ def test_a_new_selection_has_the_baseline_s_answers_already(settings: dict) -> N
     job.reselect(root, ["select.beta=1.5"], "again", Console(quiet=True))
     made = {path.parent.name for path in root.with_name("again").glob("*/manifest.json")}
     baseline = {"08-eval-prompts", "09-eval-sample-sft", "10-eval-score-sft"}
+    baseline |= {"14-drift-prompts", "15-drift-sample-start", "16-drift-logprobs"}
     assert made == {"01-prompts", "02-sample", "03-score", "04-select", "05-pair", *baseline}

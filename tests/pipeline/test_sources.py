@@ -359,7 +359,8 @@ def test_the_policy_is_evaluated_locally_and_rounds_reuse_the_teacher(
     engines = {
         name: each.engine_options.kind for name, each in alone.stages.items() if isinstance(each, SampleStage)
     }
-    assert engines == {"sample": "openai", "eval-sample-sft": "vllm", "eval-sample-policy": "vllm"}
+    local = ("eval-sample-sft", "eval-sample-policy", "drift-sample-start", "drift-sample-policy")
+    assert engines == {"sample": "openai"} | dict.fromkeys(local, "vllm")
     changes = {
         "prompts": prompts,
         "rounds": {"num": 2, "resample": False},

@@ -70,7 +70,7 @@ def run(tmp_path, tiny_model):
 def test_right_responses_are_counted_by_task_and_one_is_shown(run):
     verifier = {"kind": "constraints", "guards": {}}
     done, printed = run({"kind": "by_task", "column": "task", "tasks": {"a": verifier, "b": verifier}})
-    assert printed.startswith("Right responses: 25.0% before training, 100.0% after.")
+    assert printed.count("Right responses: 25.0% before training, 100.0% after") == 1
     assert "75% of the responses were wrong and are now right and on topic; 0% turned wrong" in printed
     assert f"Before (0.00) {WRONG} After (1.00) {RIGHT}" in printed
     gains = done.summary["gains"]
@@ -85,6 +85,7 @@ def test_right_responses_are_counted_by_task_and_one_is_shown(run):
 def test_collapse_stands_before_the_win(run):
     done, printed = run({"kind": "constraints"}, trained="sausages pancakes bacon")
     assert printed.startswith(
-        "Signs of collapse: responses shrank from 12 to 3 words; 100% of responses are off topic"
+        "No better model was found. The model breaks min_length_ratio and max_fault_rise: "
     )
+    assert "responses shrank from 12 to 3 words; 100% of responses are off topic" in printed
     assert done.summary["evaluation"]["win_rate"] > 0.8 and "now right and on topic" not in printed

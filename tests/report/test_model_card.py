@@ -38,7 +38,7 @@ def test_a_trained_model_says_where_it_comes_from_and_how_it_does(settings: dict
         "tags": ["rayflow", config.train.loss.kind],
     }
     rate = read_json(config.root / "summary.json")["evaluation"]["win_rate"]
-    assert f"the trained model wins {100 * rate:.1f}%" in text
+    assert f"The trained model wins {100 * rate:.1f}%" in text
     assert f"| Base model | {Path(config.model).name} |" in text and f"| Seed | {config.seed} |" in text
     assert Path(config.prompts.train.path).name in text and str(tmp_path) not in text
     told = yaml.safe_load(text.partition("```yaml\n")[2].partition("```")[0])
@@ -84,3 +84,18 @@ def test_data_is_named_without_its_path_also_where_several_files_are_mixed() -> 
     mix = [{"path": "/home/ann/letters.jsonl"}, {"path": "/data/reviews.csv"}]
     assert data_name(PromptSource.model_validate(mix)) == "letters.jsonl, reviews.csv"
     assert data_name(PromptSource(path="/data/reviews.csv")) == "reviews.csv"
+
+
+def test_the_model_is_named_and_carries_its_template_and_its_prompts(tmp_path: Path, tiny_model: str) -> None:
+    (prompts := tmp_path / "tickets.csv").write_text("Note\n" + "".join(f"broken {i}\n" for i in range(4)))
+    settings = small_settings(tmp_path, prompts, tiny_model) | {"chat": {"system": "Use ``` never."}}
+    settings["prompts"] = {"train": {"path": str(prompts), "prompt_template": "Which team? {Note}"}}
+    plan = finished_run(RunConfig.model_validate(settings))
+    folder = plan.artifacts["train"].folder / "model"
+    text = parts(folder)[1]
+    assert "````text\nUse ``` never.\n````" in text and "```text\nWhich team? {Note}\n```" in text
+    assert (
+        read_json(folder / "tokenizer_config.json")["chat_template"]
+        == (folder / "chat_template.jinja").read_text()
+    )
+    assert f"vllm serve {folder} --host" in (plan.config.root / "report.html").read_text()

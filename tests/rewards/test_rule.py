@@ -185,5 +185,5 @@ def test_the_analyzer_is_made_once():
 def test_without_the_package_setup_already_says_what_to_install(monkeypatch):
     monkeypatch.delitem(sys.modules, "rayflow.rewards.sentiment")
     monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
-    with pytest.raises(MissingPackageError, match=r"rayflow\[demo\]"):
+    with pytest.raises(MissingPackageError, match=r"pip install .*\[demo\]"):
         rule("rayflow.rewards.sentiment:compound")

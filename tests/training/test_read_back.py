@@ -76,7 +76,11 @@ HALF = edit_weights(
         (MISSING, {}, f"lack 1 of its weights, such as {NORM}"),
         (HALF, {}, "is stored in a smaller dtype"),
         (lambda path: change(path / "config.json", rms_norm_eps=1e-4), {}, "rms_norm_eps=0.0001, not 1e-06"),
-        (lambda path: (path / "chat_template.jinja").unlink(), {}, "tokenizer differs in the chat template"),
+        (
+            lambda path: (path / "chat_template.jinja").write_text("-"),
+            {},
+            "tokenizer differs in the chat template",
+        ),
         (
             lambda path: change(path / "tokenizer_config.json", eos_token="<|pad|>"),
             {},

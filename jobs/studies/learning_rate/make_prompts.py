@@ -1,6 +1,6 @@
 """Writes this study's prompts into prompts/ in the working directory. All texts are model-written.
 
-Validation and test prompts share no topic, name or town with each other or with the training prompts.
+Validation and test prompts share no topic, name or town with the training prompts, and no prompt with each other.
 """
 
 from __future__ import annotations
@@ -14,11 +14,6 @@ from typing import Any
 NAMES = "Copper Silver Maple Harbor Willow Amber Granite Falcon Cedar Meadow Lantern Orchard Thistle Marble Juniper"
 BUILDINGS = "Kettle Gate Corner House Bridge Hall Court Mill"
 TOWNS = "Ashford Bexley Corby Dunmore Elgin Fenwick Galway Hexham Ingleton Jarrow Kendal Ludlow"
-VALIDATION_TOWNS = (
-    "Alnwick Bangor Buxton Crewe Dover Ely Falmouth Frome Goole Hove Ilkley Keswick Lewes Malton Newark Oban Penrith "
-    "Ripon Selby Thirsk Truro Ware Whitby Yeovil"
-)
-"""The model's wording depends on the town, so with a few towns the validation prompts would be a few cases."""
 KINDS = {
     "restaurant": {"food": "Thai Greek Mexican Polish Korean", "closed on": "Monday Tuesday Sunday"},
     "hotel": {"rooms": "24 38 56 112", "has": "sauna garden gym library"},
@@ -36,8 +31,7 @@ def facts(part: int, num_prompts: int, num_kinds: int) -> Rows:
     while len(rows) < num_prompts:
         kind = list(KINDS)[len(rows) % num_kinds]
         name = f"{draw.choice(NAMES.split()[part::3])} {draw.choice(BUILDINGS.split())}"
-        towns = VALIDATION_TOWNS.split() if part == 1 else TOWNS.split()[part::3]
-        values = {"name": name, "town": draw.choice(towns)}
+        values = {"name": name, "town": draw.choice(TOWNS.split()[part::3])}
         values |= {key: draw.choice(options.split()) for key, options in KINDS[kind].items()}
         listed = "; ".join(f"{key}: {value}" for key, value in values.items())
         text = f"Describe this {kind} in one sentence with all of these facts. {listed}"
@@ -58,7 +52,7 @@ def instructions(first: int, last: int) -> Rows:
 if __name__ == "__main__":
     files = {
         "facts-train": facts(0, 32, 4),
-        "facts-validation": facts(1, 48, 6),
+        "facts-validation": facts(2, 144, 6)[96:],
         "facts-test": facts(2, 96, 6),
         "instructions-validation": instructions(0, 16),
         "instructions-test": instructions(16, 48),

@@ -57,8 +57,7 @@ class Evidence:
         service: None without `refresh.promote`.
         has_carried: whether the version has rows of the last promoted one.
         rescored: how far the rewards of promoted responses have changed, in standard deviations; None if not checked.
-        reversed: the fraction of their pairs that a changed reward orders the other way; None if not checked.
-        reward_edited: whether only the reward's code has changed, and none of its settings.
+        reversed: the fraction of their pairs that an edited reward orders the other way; None if not checked.
     """
 
     whole: Measures
@@ -77,7 +76,6 @@ class Evidence:
     has_carried: bool = False
     rescored: Mean | None = None
     reversed: Mean | None = None
-    reward_edited: bool = False
 
     @property
     def scopes(self) -> dict[str, Measures]:
@@ -182,16 +180,15 @@ def _rescoring(options: GateOptions, seen: Evidence) -> Iterator[Verdict]:
 
 
 def _reordering(options: GateOptions, seen: Evidence) -> Iterator[Verdict]:
-    """Whether a changed reward still prefers what it preferred. Other settings are meant to change some of that."""
+    """Whether an edited reward still prefers what it preferred."""
     found, limit = seen.reversed, options.max_reversed
     if found is None or limit is None or math.isnan(found.value):
         return
     reason = (
-        f"The reward's {'code was edited' if seen.reward_edited else 'settings have changed'}, and it now reverses "
+        "The reward's code was edited, and it now reverses "
         f"{words.percent(found.value)} of the preferences in version {seen.version}"
     )
     noise = Z * found.error if math.isfinite(found.error) else 0.0
-    limit = limit if seen.reward_edited else max(limit, 0.5)
     yield _verdict("max_reversed", "whole", found.value, limit, noise, reason, "share")
 
 
@@ -412,18 +409,17 @@ def examine(
         if tried.rescore is not None and _needs_rescoring(options, evidence):
             changes = tried.rescore(baseline.version)[:, 0] / _unit(reference[1])
             evidence = replace(evidence, rescored=mean_of(changes))
-        elif (
-            tried.rescore is not None
+        # With other settings it is another reward, and meant to prefer other responses.
+        is_edit = (baseline.settings or {}).get("reward", {}).get("score") == tried.reward.get("score")
+        if (
+            tried.rescore
             and evidence.reward_changed
+            and is_edit
             and options.max_reversed is not None
             and before.rows
         ):
-            shares, stored = (
-                tried.rescore(baseline.version)[:, 1],
-                (baseline.settings or {}).get("reward", {}),
-            )
-            is_edit = stored.get("score") == tried.reward.get("score")
-            evidence = replace(evidence, reversed=mean_of(shares[~np.isnan(shares)]), reward_edited=is_edit)
+            shares = tried.rescore(baseline.version)[:, 1]
+            evidence = replace(evidence, reversed=mean_of(shares[~np.isnan(shares)]))
     shown = {name: each["whole"].coarse() if each else None for name, each in drawn.items()}
     return Findings(evidence, tuple(judge(options, evidence)), shown["rewards"], shown["num_tokens"])
 

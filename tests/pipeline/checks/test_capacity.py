@@ -193,7 +193,7 @@ def test_a_stored_configuration_keeps_automatic_settings_automatic(on_gpus: dict
 
 def test_long_prompts_count_in_the_plan(on_gpus: dict, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(capacity, "_prompt_tokens", lambda plan, stage: 12_000)
-    assert chosen(RunConfig.model_validate(on_gpus))[:2] == (2, True)
+    assert chosen(RunConfig.model_validate(on_gpus))[:2] == (1, True)
 
 
 def test_the_local_runner_trains_on_this_machines_gpu_without_a_pool(

@@ -45,7 +45,7 @@ def failed(options: GateOptions, seen: Evidence) -> dict[tuple[str, str], Verdic
 
 
 def test_a_version_like_the_last_one_passes_every_check() -> None:
-    verdicts = judge(GateOptions(max_acceptance_rate=0.9), SEEN)
+    verdicts = judge(GateOptions(max_acceptance_rate=0.9), replace(SEEN, reversed=Mean(0.0, 0.0)))
     assert all(v.passed and not v.reason for v in verdicts)
     assert {v.check for v in verdicts} == set(GateOptions.model_fields)
 
@@ -225,8 +225,8 @@ def level(prompt: str, response: str) -> float:
 
 
 @pytest.mark.parametrize(
-    "check", sorted(set(GateOptions.model_fields) - {"max_rescore_drift"})
-)  # see test_recovery
+    "check", sorted(set(GateOptions.model_fields) - {"max_rescore_drift", "max_reversed"})
+)  # see test_recovery and test_promotion
 def test_a_refresh_that_fails_a_check_is_held_back_for_that_reason(refreshed: Nightly, check: str) -> None:
     assert refreshed.run(DAYS[1], *PROVOKED[check], "sample.temperature=0.9") == 3
     newest = refreshed.root.records()[-1]
