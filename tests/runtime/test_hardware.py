@@ -44,6 +44,7 @@ IN_CHILDREN = (
 
 def test_more_gpus_than_there_are_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("torch.cuda.device_count", lambda: 1)
+    monkeypatch.setattr("torch.cuda.is_available", lambda: True)
     hardware.require_gpus(1)
     with pytest.raises(StageError, match="requests 2 GPU.s. on this machine, which has 1"):
         hardware.require_gpus(2)

@@ -110,7 +110,8 @@ def test_every_command_takes_what_it_took(told: dict[str, Any]) -> None:
         for option in options.values():
             for name in option["names"]:
                 found, where = by_name[name], f"{command} {name}"
-                for key in ("flag", "repeatable", "default"):
+                # A program had to give what was required, so it cannot notice a new default.
+                for key in ("flag", "repeatable", *(() if option["required"] else ("default",))):
                     assert found[key] == option[key], where
                 assert set(option["choices"]) <= set(found["choices"]) or not found["choices"], where
                 assert option["required"] or not found["required"], where

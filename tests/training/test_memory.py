@@ -197,7 +197,7 @@ def test_settings_follow_from_the_memory() -> None:
     small = replace(LLAMA_8B, parameters=1_000_000_000, layers=16, hidden=2048, activations=activations)
     assert chosen(small, 8) == (1, False, 16384)
     assert chosen(LLAMA_8B, 8)[:2] == (2, False)
-    assert chosen(LLAMA_8B, 8, longest=12_000)[:2] == (2, True)
+    assert chosen(LLAMA_8B, 8, longest=12_000)[:2] == (1, True)
     assert chosen(LLAMA_70B, 32) == (3, True, 13312)
     assert chosen(small, 1) == (1, False, 16384)
 
@@ -219,7 +219,8 @@ def test_what_is_given_stays_and_the_rest_fits_it() -> None:
     assert chosen(LLAMA_8B, 8, zero_stage=1) == (True, 16384)
     assert chosen(LLAMA_8B, 8, zero_stage=3, gradient_checkpointing=False)[0] >= 4096
     assert chosen(LLAMA_8B, 8, micro_batch_tokens=2048) == (2, False)
-    assert chosen(LLAMA_8B, 8, micro_batch_tokens=16384) == (2, True)
+    assert chosen(LLAMA_8B, 8, micro_batch_tokens=16384) == (1, True)
+    assert chosen(LLAMA_8B, 8, memory=60 * GIB, longest=12_000)[:2] == (2, True)
 
 
 @pytest.mark.parametrize("workers", [1, 2, 4, 8, 32, 64])

@@ -61,7 +61,7 @@ def run(job):
 def undisturbed(tiny_model, groups, tmp_path_factory):
     job = small_job(tiny_model, groups, tmp_path_factory.mktemp("plain"))
     history, _, lines = run(job)
-    assert not lines and not job.memory_path.exists()  # on CPUs nothing is chosen
+    assert not lines and MemorySettings.read(job.memory_path).gpu_bytes is None  # on CPUs nothing is chosen
     return job, history
 
 

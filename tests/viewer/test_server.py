@@ -78,7 +78,7 @@ def test_what_cannot_be_served_is_said_at_once(tmp_path, runs, monkeypatch):
         with open_server(runs) as server:
             assert server.server_address[0] == "127.0.0.1" and server.server_address[1] != port
     monkeypatch.setattr(query, "find_spec", lambda name: None)
-    with pytest.raises(MissingPackageError, match=r"rayflow\[view\]"), open_server(runs, 0):
+    with pytest.raises(MissingPackageError, match=r"pip install .*\[view\]"), open_server(runs, 0):
         pass
 
 

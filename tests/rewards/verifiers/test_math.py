@@ -349,7 +349,7 @@ def test_the_library_is_in_the_fingerprint_and_may_be_missing(monkeypatch):
     assert MathVerifier.Config().identity()["math_verify"].startswith("0.")
     assert limited.installed_version("no-such-package") is None
     monkeypatch.setattr(limited.importlib.util, "find_spec", lambda name: None)
-    with pytest.raises(MissingPackageError, match=r"rayflow\[verify\]"):
+    with pytest.raises(MissingPackageError, match=r"pip install .*\[verify\]"):
         MathVerifier(MathVerifier.Config()).setup()
 
 

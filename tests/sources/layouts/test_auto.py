@@ -84,7 +84,7 @@ def test_an_unknown_layout_says_what_each_one_wants() -> None:
     [
         (
             {"text": "Once upon a time"},
-            "split each 'text' into 'prompt' and 'target' or, if it is only the prompt, rename 'text' to 'prompt'",
+            'set prompt_template next to path, such as "Classify: {text}"',
         ),
         ({"message_id": "2", "parent_id": "1", "text": "Yes."}, "each row is one message of a tree"),
     ],
