@@ -1,187 +1,335 @@
-"""`source: given`, from a log to a trained model."""
+"""Given responses instead of sampled ones: the data's own preferences, and supervised targets."""
 
+from __future__ import annotations
+
+import asyncio
+import io
 import json
-import shutil
+from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pytest
-import torch
-import transformers
-from typer.testing import CliRunner
+from rich.console import Console
 
-import rayflow
-from rayflow.cli.app import app
-from rayflow.errors import ConfigError
+from rayflow import job
+from rayflow.config import RunConfig
+from rayflow.errors import ConfigError, DataError
+from rayflow.models.chat.multi_turn import as_read, is_own
+from rayflow.models.resolve import load_tokenizer
+from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.training.dataset import GroupFile
 from rayflow.training.metrics import read_metrics
+from tests.pipeline.conftest import raises
+from tests.pipeline.helpers import tables
 
-ASK = {"role": "user", "content": "Which colour?"}
-TOOLS = [
-    {"type": "function", "function": {"name": "look", "parameters": {"type": "object", "properties": {}}}}
-]
-CALL = {
-    "role": "assistant",
-    "content": "",
-    "tool_calls": [{"type": "function", "function": {"name": "look", "arguments": {}}}],
+PAIRS = [{"prompt": f"Number {i}: ", "chosen": "a joy " * (i + 1), "rejected": "dull"} for i in range(5)]
+
+
+RAISES = {"kind": "rule", "function": "tests.pipeline.conftest:raises"}
+CROSS_ENTROPY = {"kind": "cross_entropy"}
+CROSS = {"batch_size": 2, "precision": "float32", "loss": CROSS_ENTROPY}
+RRHF = {"batch_size": 2, "precision": "float32", "loss": {"kind": "rrhf"}}
+SLIC = {
+    "batch_size": 2,
+    "precision": "float32",
+    "loss": {"kind": "slic", "regularization": 0.1, "y_ref": "target"},
 }
-CHATML = (
-    "{% for t in tools or [] %}{{ t.function.name }};{% endfor %}{% for m in messages %}<|im_start|>{{ m.role }}\n"
-    "{{ m.content }}{% for c in m.tool_calls or [] %}[{{ c.function.name }}]{% endfor %}<|im_end|>\n{% endfor %}"
-    "{% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}"
-)
-# As Qwen3 does without reasoning: only the last turn has the empty trace.
-REWRITING = CHATML.replace(
-    "{{ m.content }}", "{% if loop.last and m.role == 'assistant' %}(){% endif %}{{ m.content }}"
-).replace("assistant\n{% endif", "assistant\n(){% endif")
 
 
-def episode(colour, reward):
-    turns = [ASK, CALL, {"role": "tool", "content": "red"}, {"role": "assistant", "content": colour}]
-    return {"messages": turns, "tools": TOOLS, "reward": reward}
-
-
-def write(path, rows):
-    path.write_text("".join(json.dumps(row) + "\n" for row in rows))
-    return {"path": str(path)}
-
-
-def with_template(tiny_model, folder, template):
-    shutil.copytree(tiny_model, folder)
-    (folder / "chat_template.jinja").write_text(template)
-    return str(folder)
-
-
-def given(tmp_path, model, rows, **more):
-    return {
+def plan_of(folder: Path, model: str, rows: list[dict[str, Any]], **changes: Any) -> Plan:
+    data = folder / "data.jsonl"
+    data.write_text("".join(json.dumps(row) + "\n" for row in rows))
+    settings = {
         "name": "given",
-        "runs_dir": str(tmp_path),
+        "runs_dir": str(folder / "runs"),
         "model": model,
-        "source": "given",
-        "prompts": {"train": write(tmp_path / "log.jsonl", rows)},
-        "train": {"loss": "sft", "precision": "float32"},
-        "select": {"min_reward": 1},
-        "compute": {"runner": "local"},
-    } | more
+        "source": "direct",
+        "prompts": {"train": {"path": str(data)}},
+        "reference": {"precision": "float32"},
+        "train": {"batch_size": 2, "precision": "float32", "learning_rate": 1e-3},
+        "compute": {"runner": "local", "shard_size": 2},
+    }
+    return build_run_plan(RunConfig.model_validate({**settings, **changes}))
 
 
-def first_loss(tmp_path):
-    (path,) = tmp_path.glob("given/*-train/metrics.jsonl")
-    return read_metrics(path)[0]["loss"]
+def run(plan: Plan) -> GroupFile:
+    job.run(plan.config, Console(quiet=True))
+    return GroupFile(plan.artifacts["train"].folder / "groups.arrow")
 
 
-def plain_loss(model, pieces):
-    """Summed over the pieces that are marked as the assistant's."""
-    ids = torch.tensor([[token for tokens, _ in pieces for token in tokens]])
-    labels = torch.tensor([[token if own else -100 for tokens, own in pieces for token in tokens]])
-    loaded = transformers.AutoModelForCausalLM.from_pretrained(model, dtype=torch.float32)
-    return loaded(ids, labels=labels).loss.item() * int((labels >= 0).sum())
+def test_preferences_train_without_sampling_scoring_or_selecting(tmp_path, tiny_model):
+    plan = plan_of(tmp_path, tiny_model, PAIRS)
+    assert list(plan.stages) == ["prompts", "encode", "reference", "train"]
+    groups = run(plan)
+    tokenizer = load_tokenizer(tiny_model)
+    assert len(groups) == len(PAIRS)
+    for group, row in zip(groups, PAIRS, strict=True):
+        assert group.pairs.tolist() == [[0, 1]]
+        assert np.isnan(group.rewards).all() and np.isfinite(group.ref_logprobs).all()
+        chosen = tokenizer.decode(group.response_token_ids[0], skip_special_tokens=True)
+        assert chosen.strip() == row["chosen"].strip()
+        assert group.response_token_ids[0][-1] == tokenizer.eos_token_id
 
 
-@pytest.mark.parametrize(
-    ("template", "opening"), [(CHATML, ""), (REWRITING, "()")], ids=["chatml", "rewriting"]
-)
-def test_an_episodes_loss_is_that_of_transformers_with_a_mask(template, opening, tiny_model, tmp_path):
-    model = with_template(tiny_model, tmp_path / "model", template)
-    rayflow.run(given(tmp_path, model, [episode("blue", 0), episode("red", 1)]))
-    start = f"<|im_start|>assistant\n{opening}"
-    texts = [
-        (f"look;<|im_start|>user\nWhich colour?<|im_end|>\n{start}", False),
-        ("[look]<|im_end|>", True),
-        (f"\n<|im_start|>tool\nred<|im_end|>\n{start}", False),
-        ("red<|im_end|>", True),
-    ]
-    tokenizer = transformers.AutoTokenizer.from_pretrained(model)
-    pieces = [(tokenizer.encode(text, add_special_tokens=False), own) for text, own in texts]
-    assert first_loss(tmp_path) == pytest.approx(plain_loss(model, pieces), rel=1e-4)
-
-
-def test_logged_token_ids_are_trained_as_they_are(tiny_model, tmp_path):
-    prompt = transformers.AutoTokenizer.from_pretrained(tiny_model).encode(ASK["content"])
-    output = [
-        {"role": "assistant", "content": "a", "prompt_token_ids": prompt, "generation_token_ids": [11, 12]},
-        {"role": "user", "content": "b"},
-        {
-            "role": "assistant",
-            "content": "c",
-            "prompt_token_ids": [*prompt, 11, 12, 13],
-            "generation_token_ids": [14],
-        },
-    ]
-    foreign = [output[0] | {"prompt_token_ids": [20, 21]}]
+def test_answers_of_several_turns_are_learned_from_where_the_assistant_speaks(tmp_path, tiny_model):
+    user, other = ({"role": "user", "content": text} for text in ("write a review", "a joy it was"))
     rows = [
-        {"responses_create_params": {"input": [ASK]}, "response": {"output": o}, "reward": 1}
-        for o in (output, foreign)
+        {
+            "chosen": [
+                user,
+                {"role": "assistant", "content": "which play"},
+                other,
+                {"role": "assistant", "content": text},
+            ],
+            "rejected": [user, {"role": "assistant", "content": "dull"}],
+        }
+        for text in ("the film", "a joy", "great")
     ]
-    rayflow.run(given(tmp_path, tiny_model, rows))
-    pieces = [(prompt, False), ([11, 12], True), ([13], False), ([14], True)]
-    assert first_loss(tmp_path) == pytest.approx(plain_loss(tiny_model, pieces), rel=1e-4)
-    notes = " ".join(json.loads((tmp_path / "given/summary.json").read_text())["notes"])
-    assert "not this policy's own samples" in notes and "Left out: 1 response" in notes
+    groups = run(plan_of(tmp_path, tiny_model, rows))
+    tokenizer = load_tokenizer(tiny_model)
+    for group, row in zip(groups, rows, strict=True):
+        chosen, rejected = group.response_token_ids
+        own = tokenizer.decode(chosen[is_own(chosen)])
+        assert own == f"which play<|im_end|>{row['chosen'][-1]['content']}<|im_end|>"
+        whole = tokenizer.apply_chat_template(row["chosen"], tokenize=False)
+        assert tokenizer.decode([*group.prompt_token_ids, *as_read(chosen)]) == whole.removesuffix("\n")
+        assert is_own(rejected).all() and np.isfinite(group.ref_logprobs).all()
 
 
-def command(*arguments):
-    return CliRunner().invoke(app, list(map(str, arguments)), catch_exceptions=False).output
+def test_a_training_that_goes_on_does_not_trust_damaged_training_data(tmp_path, tiny_model):
+    plan = plan_of(tmp_path, tiny_model, PAIRS)
+    run(plan)
+    trained = plan.artifacts["train"]
+    path = trained.folder / "groups.arrow"
+    before = path.read_bytes()
+    damaged = bytearray(before)
+    damaged[len(damaged) // 2] ^= 1
+    trained.forget(())  # as if it had not ended
+    path.write_bytes(damaged)
+    text = io.StringIO()
+    job.run(plan.config, Console(file=text, width=300))
+    assert path.read_bytes() == before and "groups.arrow is corrupt" in text.getvalue()
 
 
-def test_pairs_of_episodes_are_trained_selected_again_traced_and_exported(tiny_model, tmp_path):
-    model = with_template(tiny_model, tmp_path / "model", CHATML)
-    rows = [episode("blue", 0), {"question": "Alone?", "response": "yes", "reward": 1}, episode("red", 1)]
-    settings = given(
-        tmp_path, model, rows, train={"precision": "float32"}, reference={"precision": "float32"}
-    )
-    run = rayflow.run({key: value for key, value in settings.items() if key != "select"})
-    assert first_loss(tmp_path) == pytest.approx(np.log(2), abs=1e-4)
-    command("export", run.folder)
-    (pair,) = map(json.loads, (tmp_path / "given/preferences.jsonl").read_text().splitlines())
-    assert [turn["content"] for turn in pair["chosen"]] == ["", "red", "red"] and pair["tools"] == TOOLS
-    assert pair["chosen"][0]["tool_calls"][0]["function"]["name"] == "look" and pair["prompt"] == [ASK]
-    assert "assistant: blue" in command("lineage", run.folder, pair["pair_id"])
-    again = ("--set=select={kind: top_k, num_accepted: 1}", "--set=pair=none", "--set=train.loss=sft")
-    assert "stored" in command("select", run.folder, "--name=best", *again)
-    assert json.loads((tmp_path / "best/summary.json").read_text())["selection"]["num_accepted"] == 2
+def test_targets_are_groups_of_one_response_without_a_reference(tmp_path, tiny_model):
+    rows = [{"prompt": f"Number {i}: ", "target": "a joy"} for i in range(5)]
+    loss = {"batch_size": 2, "precision": "float32", "loss": {"kind": "cross_entropy"}}
+    plan = plan_of(tmp_path, tiny_model, rows, source="targets", train=loss)
+    assert list(plan.stages) == ["prompts", "encode", "train"]
+    groups = run(plan)
+    assert [len(group.response_token_ids) for group in groups] == [1] * 5
+    history = (plan.artifacts["train"].folder / "metrics.jsonl").read_text().splitlines()
+    assert not [key for key in json.loads(history[0]) if key.startswith("rewards/")]
 
 
-def test_a_reward_scores_what_the_data_has_not_rated(tiny_model, tmp_path):
-    rows = [{"question": "1 + 1?", "response": text, "answer": "2"} for text in "123"]
-    run = rayflow.run(given(tmp_path, tiny_model, rows, reward={"kind": "exact"}), until="select")
-    table = run.candidates().to_pydict()
-    assert table["reward"] == [0, 1, 0] and table["accepted"] == [False, True, False]
+def test_a_row_without_its_answer_or_longer_than_the_context_is_a_failure(tmp_path, tiny_model):
+    rows = [{"prompt": "Number 0: "}, {"prompt": "Number 1: ", "target": "joy " * 600}]
+    rows += [{"prompt": f"Number {i}: ", "target": "a joy"} for i in range(2, 5)]
+    loss = {"batch_size": 2, "precision": "float32", "loss": {"kind": "cross_entropy"}}
+    plan = plan_of(tmp_path, tiny_model, rows, source="targets", train=loss, max_failed_fraction=0.5)
+    assert len(run(plan)) == 3
+    reasons = sorted(failure.reason for failure in plan.artifacts["encode"].shards.failures())
+    assert reasons == ["group longer than the context", "no target"]
+    assert [row["responses"] for row in tables(plan)["encode"]] == [["a joy"]] * 3
+
+
+def test_ranked_responses_train_rrhf_by_their_own_scores(tmp_path, tiny_model):
+    rows = [
+        {"prompt": f"Number {i}: ", "responses": ["dull", "a joy", "great"], "scores": [0.1, 0.9, 0.5]}
+        for i in range(3)
+    ]
+    loss = {"batch_size": 2, "precision": "float32", "loss": {"kind": "rrhf"}}
+    groups = run(plan_of(tmp_path, tiny_model, rows, train=loss))
+    assert groups[0].rewards.tolist() == [0.1, 0.9, 0.5]
+
+
+def test_given_responses_without_scores_are_scored_by_the_runs_reward(tmp_path, tiny_model):
+    texts = ["dull", "a good joy", "great"]
+    rows: list[dict[str, Any]] = [{"prompt": f"This is number {i}: ", "responses": texts} for i in range(5)]
+    rows[1]["scores"] = [0.1, 0.9, 0.5]
+    rows[2]["scores"] = [0.1, None, 0.5]  # one scale for a group: all of it is scored
+    plan = plan_of(tmp_path, tiny_model, rows, train=RRHF, reward=RAISES, max_failed_fraction=0.2)
+    assert list(plan.stages) == ["prompts", "encode", "score", "train"]
+    groups = run(plan)
+    by_reward = [raises("", text) for text in texts]
+    assert [group.rewards.tolist() for group in groups] == [by_reward, [0.1, 0.9, 0.5], by_reward, by_reward]
+    (failed,) = plan.artifacts["score"].shards.failures()
+    assert failed.reason == "reward failed" and failed.prompt_id not in {g.prompt_id for g in groups}
+
+
+def test_the_reward_is_not_loaded_for_data_that_brings_its_scores(tmp_path, tiny_model, monkeypatch):
+    rows = [{"prompt": f"{i}: ", "responses": ["dull", "joy"], "scores": [0.1, 0.9]} for i in range(3)]
+    plan = plan_of(tmp_path, tiny_model, rows, train=RRHF, reward=RAISES)
+    monkeypatch.setattr(ScoreStage, "setup", lambda self: pytest.fail("loaded"))
+    assert [group.rewards.tolist() for group in run(plan)] == [[0.1, 0.9]] * 3
+
+
+def test_only_a_loss_that_reads_rewards_has_given_responses_scored(tmp_path, tiny_model):
+    assert "score" not in plan_of(tmp_path, tiny_model, PAIRS, reward=RAISES).stages
+    loss = {"loss": {"kind": "margin_weighted"}}
+    assert list(plan_of(tmp_path, tiny_model, PAIRS, reward=RAISES, train=loss).stages) == [
+        *("prompts", "encode", "score", "reference", "train")
+    ]
+
+
+def test_a_loss_that_reads_rewards_refuses_data_without_them(tmp_path, tiny_model):
+    train = {"loss": {"kind": "rrhf"}}
+    with pytest.raises(ConfigError, match="reads scores of the responses, and no row of .* has any"):
+        run(plan_of(tmp_path, tiny_model, PAIRS, train=train))
+    some = [{**PAIRS[0], "score_chosen": 2.0, "score_rejected": 1.0}, *PAIRS[1:]]
+    with pytest.raises(DataError, match="without a reward, which this loss reads"):
+        run(plan_of(tmp_path, tiny_model, some, train=train))
+
+
+def test_a_target_joins_its_group_for_the_loss_that_reads_it(tmp_path, tiny_model):
+    rows = [{"prompt": f"Number {i}: ", "target": "a wonderful joy"} for i in range(4)]
+    changes = {
+        "source": "sampled",
+        "sample": {"engine": {"kind": "fake", "max_model_len": 256}, "num_candidates": 8, "max_tokens": 8},
+        "reward": {"kind": "rule", "function": "tests.pipeline.conftest:cheerful"},
+        "select": {"beta": 0.2, "num_accepted": 4},
+    }
+    groups = run(plan_of(tmp_path, tiny_model, rows, train=SLIC, **changes))
+    tokenizer = load_tokenizer(tiny_model)
+    for group in groups:
+        paired = np.unique(group.pairs)  # of the 4 accepted, those that tied are in no pair and left out
+        assert group.target == len(paired) and len(group.response_token_ids) == len(paired) + 1
+        assert group.pairs.max() < group.target
+        assert "wonderful" in tokenizer.decode(group.response_token_ids[group.target])
+
+
+def test_a_target_that_is_missing_or_longer_than_the_context_is_a_failure(tmp_path, tiny_model):
+    targets = [{"target": "joy " * 600}, {}, *({"target": "a joy"} for _ in PAIRS[2:])]
+    rows = [row | target for row, target in zip(PAIRS, targets, strict=True)]
+    plan = plan_of(tmp_path, tiny_model, rows, train=SLIC, max_failed_fraction=0.5)
+    assert list(plan.stages) == ["prompts", "encode", "encode-target", "train"]
+    groups = run(plan)
+    failed = list(plan.artifacts["encode-target"].shards.failures())
+    assert sorted(failure.reason for failure in failed) == ["group longer than the context", "no target"]
+    assert any("exceed the context length of 512" in failure.detail for failure in failed)
+    assert [group.target for group in groups] == [2] * 3
+    assert not {group.prompt_id for group in groups} & {failure.prompt_id for failure in failed}
+    page = (plan.config.root / "report.html").read_text()
+    assert "encode-target" in page and "no target" in page
+
+
+def test_data_without_any_target_is_refused_before_time_is_spent(tmp_path, tiny_model):
+    plan = plan_of(tmp_path, tiny_model, PAIRS, train=SLIC)
+    with pytest.raises(
+        ConfigError, match=r"'slic' reads targets, and no row of .*data\.jsonl has a 'target'"
+    ):
+        run(plan)
+    assert not plan.config.root.exists() or not list(plan.config.root.glob("0*"))
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
-        ({"select": None}, "set select.min_reward"),
-        ({}, "Name its column with reward_column.*stars"),
-        ({"reference": {"source": "sampler"}}, "no log-probabilities"),
+        ({"select": {"kind": "all"}}, "remove select and pair"),
+        (
+            {"prompts": {"train": {"path": "x"}, "evaluation": {"path": "x"}}},
+            "reward is required to evaluate",
+        ),
+        (
+            {"reward": {"kind": "rule", "function": "a:b"}, "train": {"choose": {"every_steps": 1}}},
+            "validation",
+        ),
     ],
 )
-def test_what_cannot_be_known_is_asked_for(changes, said, tiny_model, tmp_path):
-    with pytest.raises(ConfigError, match=said):
-        rayflow.run(
-            given(tmp_path, tiny_model, [{"question": "q", "response": "a", "stars": 1}], **changes),
-            dry_run=True,
+def test_what_does_not_go_together_is_refused(tmp_path, tiny_model, changes, message):
+    with pytest.raises(ValueError, match=message):
+        plan_of(tmp_path, tiny_model, PAIRS, **changes)
+
+
+def test_a_loss_over_pairs_needs_pairs(tmp_path, tiny_model):
+    plan = plan_of(tmp_path, tiny_model, [{"prompt": "a", "target": "b"}], source="targets")
+    with pytest.raises(ConfigError, match="trains on pairs, and this run makes none"):
+        run(plan)
+
+
+def test_raft_with_one_candidate_is_supervised_training_on_it(tmp_path, tiny_model):
+    def train_on(name, rows, **changes):
+        plan = plan_of(
+            tmp_path, tiny_model, rows, name=name, seed=5, train={**SLIC, "loss": CROSS_ENTROPY}, **changes
         )
+        groups = run(plan)
+        history = read_metrics(plan.artifacts["train"].folder / "metrics.jsonl")
+        return plan, [groups[i] for i in range(len(groups))], [line["loss"] for line in history]
+
+    raft = {
+        "source": "sampled",
+        "sample": {"engine": {"kind": "fake", "max_model_len": 256}, "num_candidates": 1, "max_tokens": 60},
+        "reward": {"kind": "rule", "function": "tests.pipeline.conftest:cheerful"},
+        "select": {"kind": "top_k", "num_accepted": 1},
+        "pair": "none",
+    }
+    prompts = [{"messages": [{"role": "user", "content": f"Number {i}"}]} for i in range(12)]
+    drawn = tables(train_on("drawn", prompts, **raft)[0])["sample"]
+    # A response that was cut has no end, and a target always has one.
+    whole = [(p, row) for p, row in zip(prompts, drawn, strict=True) if row["finish_reasons"] == ["stop"]]
+    assert len(whole) > 6
+    _, sampled, losses = train_on("raft", [prompt for prompt, _ in whole], **raft)
+    targets = [prompt | {"target": row["responses"][0]} for prompt, row in whole]
+    _, supervised, expected = train_on("sft", targets, source="targets")
+    for one, other in zip(sampled, supervised, strict=True):
+        np.testing.assert_array_equal(one.prompt_token_ids, other.prompt_token_ids)
+        np.testing.assert_array_equal(one.response_token_ids, other.response_token_ids)
+        assert len(one.response_token_ids) == 1 and not len(one.pairs) and not len(other.pairs)
+    assert len(losses) > 3 and losses == expected
 
 
-def test_other_sources_warn_of_a_reward_that_they_ignore(tiny_model, tmp_path, capsys):
-    rows = [{"messages": [ASK, {"role": "assistant", "content": "red"}], "reward": 0}]
-    rayflow.run(given(tmp_path, tiny_model, rows, source="targets", select=None), dry_run=True)
-    assert "set source: given" in capsys.readouterr().out
+def test_supervised_on_pairs_learns_what_was_preferred_alone(tmp_path, tiny_model):
+    """A loss over single responses cannot tell a rejected one from a chosen one."""
+    group = {"prompt": "Number 9: ", "responses": ["a", "b", "c", "d"], "pairs": [[1, 0], [2, 1], [2, 3]]}
+    plan = plan_of(tmp_path, tiny_model, PAIRS, train={**CROSS, "learning_rate": 1e-3})
+    groups = run(plan)
+    assert [len(groups[i].response_token_ids) for i in range(len(groups))] == [1] * len(PAIRS)
+    assert [row["accepted"] for row in tables(plan)["encode"]] == [[0]] * len(PAIRS)
+    chosen = load_tokenizer(tiny_model).encode(PAIRS[0]["chosen"], add_special_tokens=False)
+    assert groups[0].response_token_ids[0].tolist()[: len(chosen)] == chosen
+    rows = [group, {"prompt": "Number 8: ", "responses": ["a", "b"], "pairs": []}]
+    (tmp_path / "groups").mkdir()
+    plan = plan_of(tmp_path / "groups", tiny_model, rows, train=CROSS)
+    run(plan)
+    assert [row["accepted"] for row in tables(plan)["encode"]] == [[2], [0, 1]]
 
 
-def test_nights_add_each_days_episodes_and_train_on_their_turns(tiny_model, tmp_path):
-    from deltalake import DeltaTable
+def test_given_thoughts_without_an_answer_are_rejected_at_most(tmp_path, tiny_model):
+    """Whatever the data says of them."""
+    rows = [
+        {"prompt": "One: ", "chosen": "<think>hm", "rejected": "dull"},
+        {"prompt": "Two: ", "chosen": "a joy", "rejected": "<think>hm"},
+    ]
+    scores = {"score_chosen": 2.0, "score_rejected": 1.0}
 
-    model = with_template(tiny_model, tmp_path / "model", CHATML)
-    settings = given(tmp_path, model, [], refresh={"missing": "keep", "train": True})
-    settings["prompts"] = {"train": {"path": str(tmp_path / "{date}.jsonl")}}
-    write(tmp_path / "2026-12-01.jsonl", [episode("blue", 0), episode("red", 1)])
-    write(tmp_path / "2026-12-02.jsonl", [episode("Red", 1), episode("red", 1)])
-    for day in ("2026-12-01", "2026-12-02"):
-        assert rayflow.refresh(settings, date=day).status == "promoted"
-    (row,) = DeltaTable(str(tmp_path / "given/table")).to_pyarrow_table().to_pylist()
-    assert row["rewards"] == [0, 1, 1] and row["accepted"] == [1, 2] and row["policy"].startswith("given-")
-    (tmp_path / "alone").mkdir()
-    rayflow.run(given(tmp_path / "alone", model, [episode("red", 1)]))
-    (trained,) = tmp_path.glob("given/trained/version-1/*-train/metrics.jsonl")
-    assert read_metrics(trained)[0]["loss"] == pytest.approx(first_loss(tmp_path / "alone"))
+    def encoded(**changes):
+        plan = plan_of(tmp_path, tiny_model, [row | scores for row in rows], **changes)
+        (stage := plan.stages["encode"]).setup()
+        return asyncio.run(stage.process([*plan.stages["prompts"].read()]))
+
+    first, second = encoded()
+    assert first.pairs == () and first.rewards[0] < first.rewards[1]
+    assert len(second.pairs) == 1 and second.rewards.tolist() == [2.0, 1.0]
+    first, second = encoded(train=CROSS)
+    assert first.reason == "no response came to an answer" and second.accepted.tolist() == [0]
+
+
+def test_answers_that_are_called_good_or_bad_are_both_learned_from(tmp_path, tiny_model):
+    """In TRL's unpaired format, by a loss that tells them apart; others leave the bad ones out."""
+    rows = [
+        {"prompt": f"Number {i}: ", "completion": ("a joy", "dull")[i % 2], "label": not i % 2}
+        for i in range(4)
+    ]
+    loss = {"kind": "apo_zero", "good_above": 0.5}
+    groups = run(plan_of(tmp_path, tiny_model, rows, train=CROSS | {"loss": loss}))
+    tokenizer = load_tokenizer(tiny_model)
+    found = [
+        (tokenizer.decode(group.response_token_ids[0], skip_special_tokens=True), group.rewards.tolist())
+        for group in (groups[i] for i in range(len(groups)))
+    ]
+    assert found == [("a joy", [1.0]), ("dull", [0.0])] * 2
+    targets = plan_of(tmp_path, tiny_model, rows, source="targets", train=CROSS).stages["prompts"].read()
+    assert [getattr(row, "target", None) for row in targets] == ["a joy", None] * 2
