@@ -9,6 +9,7 @@ from typing import Any
 
 from rayflow.core.formatting import percent
 from rayflow.core.rows import Responses
+from rayflow.core.text import split_words
 from rayflow.errors import RewardError
 from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse, echo
 from rayflow.evaluation.drift import Drift
@@ -16,6 +17,7 @@ from rayflow.rewards.base import RewardNeeds, guard_faults, reward_needs
 from rayflow.rewards.verifiers.base import ConclusiveOptions
 from rayflow.training.options import LimitOptions
 
+_ONE_ANSWER = 0.95
 Pairs = Sequence[tuple[Responses, Responses]]
 """The policy's and the baseline's responses to each prompt."""
 
@@ -36,7 +38,9 @@ def broken_limits(
     guarded = [needs for needs in map(reward_needs, parts) if needs.guards is not None]
     found = [*(_of_drift(limits, drift) if drift else ()), *_of_guards(limits, pairs, guarded)]
     # With a gold answer, a model that replies with one word or in a fixed format has learned its task.
-    if pairs and not any(isinstance(getattr(part, "options", None), ConclusiveOptions) for part in parts):
+    if any(isinstance(getattr(part, "options", None), ConclusiveOptions) for part in parts):
+        found += _of_one_answer(limits, pairs)
+    elif pairs:
         topic_column = next((each.guards.topic_column for each in guarded if each.guards), None)
         found += _of_collapse(limits, pairs, topic_column)
     return {name: "; ".join(text for key, text in found if key == name) for name, _ in found}
@@ -69,6 +73,15 @@ def _of_guards(limits: LimitOptions, pairs: Pairs, guarded: list[RewardNeeds]) -
         for name, rate in sorted(after.items()):
             if _has_risen(before.get(name, 0.0), rate, limits.max_guard_rise, pairs):
                 yield "max_guard_rise", _rise(f"fail '{name}'", before.get(name, 0.0), rate)
+
+
+def _of_one_answer(limits: LimitOptions, pairs: Pairs) -> Iterator[tuple[str, str]]:
+    """A model that always gives the commonest label beats one that rambles, and has not learned its task."""
+    texts = [" ".join(split_words(text)) for row, _ in pairs for text in row.responses]
+    if limits.max_fault_rise is not None and len(pairs) >= PHRASE_MIN_PROMPTS:
+        ((text, number),) = Counter(texts).most_common(1)
+        if number >= _ONE_ANSWER * len(texts):
+            yield "max_fault_rise", f'{percent(number / len(texts), 0)} of responses are "{text[:40]}"'
 
 
 def _of_collapse(limits: LimitOptions, pairs: Pairs, topic_column: str | None) -> Iterator[tuple[str, str]]:

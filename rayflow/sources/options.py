@@ -36,6 +36,7 @@ class PromptSource(Options):
             `question` column is a chat, and a `prompt` column is plain text.
         prompt_template: builds the user's message from a row's columns, as in "Which team? {Customer Note}".
             `{question}` is the row's own prompt. Write a literal brace twice. A mix passes it on to its datasets.
+        target_column: the column of the reference answers, which `source: targets` trains on. If unset, a usual name.
         encoding: the encoding of text files, by its Python name, such as cp1252. If unset, UTF-8, or else a guess
             from the file's bytes.
         revision: a branch, tag or commit of a Hub dataset. If unset, the current main branch.
@@ -69,6 +70,7 @@ class PromptSource(Options):
     limit: int | None = Field(default=None, gt=0)
     chat: Annotated[bool | None, Earlier(absent=None)] = None
     prompt_template: Annotated[str | None, Earlier(absent=None)] = None
+    target_column: Annotated[str | None, Earlier(absent=None)] = None
     encoding: Annotated[str | None, Earlier(absent=None)] = None
     revision: Annotated[str | None, Earlier(absent=None)] = None
     config: Annotated[str | None, Earlier(absent=None)] = None

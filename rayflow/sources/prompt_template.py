@@ -51,6 +51,17 @@ def filled(template: str, values: Mapping[str, Any]) -> str:
     return "".join(pieces)
 
 
+def cell(name: str, values: Mapping[str, Any]) -> str:
+    """A column's value as text.
+
+    Raises:
+        RowError: the row lacks the column.
+    """
+    if (column := _column(name, values)) is None:
+        raise RowError(MISSING_COLUMN, f"has no column '{name}'; it has {', '.join(map(repr, values))}")
+    return _text(column, values[column])
+
+
 def read_templated(
     row: dict[str, Any], template: str, read: Callable[[dict[str, Any]], Canonical]
 ) -> Canonical:

@@ -55,7 +55,7 @@ from rayflow.sources.layouts.prompts import parse_prompt
 from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
 from rayflow.sources.metadata import checks_of, json_text, json_value, metadata_of
 from rayflow.sources.options import PromptSource
-from rayflow.sources.prompt_template import read_templated
+from rayflow.sources.prompt_template import cell, read_templated
 from rayflow.sources.published import GYM_REQUEST, gym_request, original_questions, read_published
 from rayflow.sources.tool_conversations import messages_of, uses_tools, without_nulls
 from rayflow.storage.paths import as_place
@@ -174,6 +174,7 @@ def _parts(source: PromptSource) -> list[PromptSource]:
             task=task,
             assistant_turns=part.assistant_turns or source.assistant_turns,
             prompt_template=part.prompt_template or source.prompt_template,
+            target_column=part.target_column or source.target_column,
             reward_column=source.reward_column if part.reward_column is None else part.reward_column,
         )
         for part, task in zip(source.mix, tasks, strict=True)
@@ -344,7 +345,10 @@ class _Reader:
             canonical if self._source.reader_version == 1 else read_published, chat=chat, verdicts=verdicts
         )
         template = self._source.prompt_template
-        return plain(row) if template is None else read_templated(row, template, plain)
+        found = plain(row) if template is None else read_templated(row, template, plain)
+        if self._source.target_column is not None:
+            found.values["target"] = cell(self._source.target_column, row).strip() or None
+        return found
 
     def single(self, row: dict[str, Any]) -> Prompt:
         """The record of a row that is the whole source."""

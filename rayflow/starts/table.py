@@ -16,7 +16,7 @@ from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import ConfigError, DataError
 from rayflow.sources.columns.names import is_empty, standard
 from rayflow.sources.files.locate import read_rows
-from rayflow.sources.prompt_template import filled, template_fields
+from rayflow.sources.prompt_template import cell, template_fields
 from rayflow.sources.read import read
 
 _ROWS = 5000
@@ -50,10 +50,10 @@ def fitted(text: str, table: Table, reward: str, folder: Path) -> tuple[str, lis
     source = _source(table.path, table.template)
     rows = [row.values for row in islice(read_rows(source), _ROWS)]
     columns = list(dict.fromkeys(name for row in rows for name in row))
-    template, told = table.template, []
+    template, told, targets = table.template, [], []
     if table.answer is not None:
         answer = _answer_column(table, columns, reward)
-        answers = [filled(f"{{{answer}}}", row).strip() for row in rows if not is_empty(row.get(answer))]
+        answers = [cell(answer, row).strip() for row in rows if not is_empty(row.get(answer))]
         if not answers:
             raise DataError(f"--answer: the column '{answer}' of {table.path} is empty.")
         text = text.replace(f"kind: {reward}\n", f"kind: {reward}\n  column: {_quoted(answer)}\n")
@@ -61,6 +61,7 @@ def fitted(text: str, table: Table, reward: str, folder: Path) -> tuple[str, lis
             # Bytes bound the tokens. The rest is room for the end of the turn.
             longest = max(len(each.encode()) for each in answers)
             text = re.sub(r"max_tokens: \d+", f"max_tokens: {longest + 8}", text, count=1)
+            text, targets = _supervised(text), [f"target_column: {_quoted(answer)}"]
             if request := _request_for_label(answers, template or ""):
                 template = f"{template or '{question}'}\n\n{request}"
                 told.append(f"The template ends with: {request}")
@@ -70,7 +71,7 @@ def fitted(text: str, table: Table, reward: str, folder: Path) -> tuple[str, lis
         first = next((each.detail for each in outcomes if isinstance(each, Failure)), "It is empty")
         raise DataError(f"{table.path} has no usable row. {first}.")
     path = os.path.relpath(table.path, folder) if os.path.exists(table.path) else table.path
-    lines = [f"path: {_quoted(path)}", "chat: true"]
+    lines = [f"path: {_quoted(path)}", "chat: true", *targets]
     if is_usable and template:
         lines.append(f"prompt_template: {_quoted(template)}")
     elif not is_usable:
@@ -84,6 +85,18 @@ def fitted(text: str, table: Table, reward: str, folder: Path) -> tuple[str, lis
     fraction = 0.2 if len(outcomes) < _ROWS else 0.05
     block = f"prompts:\n  train:\n{settings}  evaluation_fraction: {fraction}    # held out for the final comparison\n"
     return re.sub(r"(?m)(^#.*\n)*^prompts:\n(^ .*\n)+", lambda _: block, text), told
+
+
+def _supervised(text: str) -> str:
+    """A rewarded response would equal the gold answer, so sampling could only lose rows."""
+    text = re.sub(r"(?m)^  (num_candidates|temperature):.*\n", "", text)
+    text = text.replace(
+        "\nsample:",
+        "\n# Trains on the right answers themselves. The reward chooses and evaluates the model.\nsource: targets\n\nsample:",
+    )
+    close = "  stay_close: 1                    # short answers would make the model terse on other prompts\n"
+    text = re.sub(r"(?m)^  loss: .*\n", f"  loss: {{kind: sft}}\n{close}", text)
+    return text.replace("  num_samples: 2\n", "  temperature: 0\n")
 
 
 def _source(path: str, template: str | None) -> PromptSource:
@@ -110,7 +123,7 @@ def _answer_column(table: Table, columns: list[str], reward: str) -> str:
 
 
 def _request_for_label(answers: list[str], template: str) -> str:
-    """A model only learns what it sometimes gets right, and it cannot guess the spelling of a team's labels."""
+    """Without the list, the starting model could not know the labels, and any training would look like a gain."""
     spellings = {each.casefold(): each for each, _ in Counter(answers).most_common()[::-1]}
     labels = sorted(spellings.values())
     is_closed = 1 < len(labels) <= min(_MOST_LABELS, len(answers) / 4)

@@ -67,7 +67,10 @@ def test_an_echo_of_the_instruction_breaks_a_lower_limit_than_another_phrase() -
 
 def test_one_word_is_a_collapse_unless_a_gold_answer_decides() -> None:
     assert set(broken(lambda i: "billing")) == {"min_length_ratio", "max_fault_rise"}
-    assert broken(lambda i: "billing", reward="exact") == {}
+    assert broken(lambda i: ["billing", "shipping"][i % 2], reward="exact") == {}
+    assert broken(lambda i: "Billing.", reward="exact") == {
+        "max_fault_rise": '100% of responses are "billing"'
+    }
 
 
 def test_a_guard_must_rise_beyond_sampling_noise() -> None:

@@ -37,6 +37,10 @@ def test_one_table_becomes_training_and_evaluation_prompts(tiny_model, monkeypat
     assert len(train | held_out) == len(train) + len(held_out) == 60 and 5 < len(held_out) < 20
     assert min(train).startswith("Which team? It broke {again} on day")
     assert (config.reward.kind, config.reward.column, config.sample.max_tokens) == ("exact", "Category", 15)
+    assert config.source == "targets" and {row.target for row in prompts(config.prompts.train)} == {
+        "Billing",
+        "Tech",
+    }
     Path("stored.yaml").write_text(config.to_yaml())
     assert load_config("stored.yaml").prompts == config.prompts
     assert "against the column 'Category'" in command(

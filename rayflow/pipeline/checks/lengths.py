@@ -17,7 +17,7 @@ _TOLERATED = 0.05
 
 def short_responses(config: RunConfig, rows: Sequence[Prompt]) -> list[str]:
     """A warning where the right responses to many of these training prompts would be truncated."""
-    if config.source != "sampled" or config.sample.resolved_sources:
+    if (config.source != "sampled" and not config.prompts.evaluation) or config.sample.resolved_sources:
         return []
     limit, named = config.sample.max_tokens, getattr(config.reward, "column", None)
     answers = [_longest_answer(row, (*_REFERENCES, named or "")) for row in rows]
