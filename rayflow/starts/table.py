@@ -92,7 +92,7 @@ def _supervised(text: str) -> str:
     text = re.sub(r"(?m)^  (num_candidates|temperature):.*\n", "", text)
     text = text.replace(
         "\nsample:",
-        "\n# Trains on the right answers themselves. The reward chooses and evaluates the model.\nsource: targets\n\nsample:",
+        "\n# Trains on the right answers. The reward chooses and evaluates the model.\nsource: targets\n\nsample:",
     )
     close = "  stay_close: 1                    # short answers would make the model terse on other prompts\n"
     text = re.sub(r"(?m)^  loss: .*\n", f"  loss: {{kind: sft}}\n{close}", text)

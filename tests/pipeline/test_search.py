@@ -186,7 +186,7 @@ def test_a_later_round_begins_at_the_winner_and_measures_drift_from_the_first_mo
 def test_nights_begin_at_the_last_winner_and_keep_the_limit_on_drift_from_model_0(
     tmp_path, tiny_model
 ) -> None:
-    choose = {"limits": NO_LIMITS, "first_rate": 0.002, "scales": [], "num_samples": 8}
+    choose = {"limits": NO_LIMITS, "first_rate": 0.01, "scales": [], "num_samples": 8}
     settings = settings_of(tmp_path, tiny_model, learning_rate="auto", choose=choose)
     gate = dict.fromkeys(("max_reward_shift", "max_reward_distance", "max_length_drift"))
     settings["refresh"] = {"gate": gate, "promote": {"resample": 1, "check_collapse": False}}
