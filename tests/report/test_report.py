@@ -12,12 +12,15 @@ from xml.etree import ElementTree
 import numpy as np
 import pytest
 
+from rayflow.pipeline.checks.capacity import Need
+from rayflow.pipeline.estimates import read_estimates, store_estimates
 from rayflow.report.charts import Histogram
 from rayflow.report.page import FailureCount, StageTiming
 from rayflow.report.run_report import ReportData, lead, notes, render, summary, write_report
 from rayflow.report.samples import Sample, SamplesSection, draw
 from rayflow.report.training import TrainingSection
 from rayflow.report.win_rate import EvaluationSection
+from rayflow.runtime.gpu_specs import GIB, KNOWN
 from tests.report import report_example as example
 
 
@@ -401,3 +404,19 @@ def test_report_data_needs_no_drawing_or_template_library():
     code = "import rayflow.report.page, sys; print({'jinja2', 'matplotlib', 'torch'} & set(sys.modules))"
     shown = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
     assert shown.strip() == "set()"
+
+
+def test_the_plans_estimates_stand_beside_the_measurements(tmp_path):
+    store_estimates(tmp_path, [Need("sample")])
+    assert not list(tmp_path.iterdir())
+    store_estimates(tmp_path, [Need("train", gpus=8, gpu=KNOWN["H100"], likely=47 * GIB, hours=4.0, busy=8)])
+    timing = StageTiming(stage="train", seconds=2400.0, peak_gpu_bytes=51 * GIB)
+    page = render(replace(example.finished(), timings=(timing,), estimates=read_estimates(tmp_path)))
+    row = page.partition('id="estimates"')[2].partition("</table>")[0]
+    cells = re.findall("<td>(.*?)</td>", row)
+    assert (cells[0], cells[1][:6], cells[2][:6], cells[5:]) == (
+        "8 H100",
+        "30 min",
+        "40 min",
+        ["47.0 GiB", "51.0 GiB"],
+    )
