@@ -101,7 +101,14 @@ def test_the_metrics_and_the_first_losses_are_as_listed(tmp_path: Path, tiny_mod
         assert logged.pop(f"loss/{kind}") == pytest.approx(float(value), rel=2e-3)
     table = TRAINING.partition("| metric |")[2].partition("\n\n")[0]
     listed = {name for row in table.splitlines()[2:] for name in re.findall("`(.+?)`", row.split("|")[1])}
-    assert listed == {*logged, "loss/KIND", "stay_close/kl", metrics.PEAK_GPU, metrics.WIN_RATE, metrics.NUM_PROMPTS}
+    assert listed == {
+        *logged,
+        "loss/KIND",
+        "stay_close/kl",
+        metrics.PEAK_GPU,
+        metrics.WIN_RATE,
+        metrics.NUM_PROMPTS,
+    }
 
 
 def test_the_custom_loss_trains_as_shown(plugins: Path, tiny_model: str) -> None:  # noqa: F811
