@@ -182,6 +182,9 @@ def _take_rayflow(folder: Path) -> None:
         (folder / "jobs").mkdir(exist_ok=True)
         for entry in entries:
             shutil.copy(entry, folder / "jobs")
+        # No setting names the prompts that measure drift. They go where a wheel has them.
+        ordinary = (package.parent / "jobs" / "prompts").glob("ordinary-*.jsonl")
+        copy_code(folder, {}, {f"rayflow/jobs/prompts/{path.name}": path for path in ordinary})
 
 
 def _digest(folder: Path) -> str:

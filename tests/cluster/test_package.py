@@ -62,6 +62,8 @@ def test_a_package_holds_code_data_and_plug_ins_with_what_they_import(own: RunCo
     assert made.plugins == ("their_reward", "their_helper", "their_words")
     assert "package numpy" in made.elsewhere and not list(made.folder.rglob("__pycache__"))
     assert (made.folder / "jobs" / "pipeline.py").exists()
+    for part in ("train", "eval"):
+        assert (made.folder / "rayflow" / "jobs" / "prompts" / f"ordinary-{part}.jsonl").exists()
     assert made.inputs == (own.prompts.train.path,)
 
 

@@ -16,7 +16,7 @@ from pydantic import Field, field_validator, model_validator
 from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Prompt
-from rayflow.errors import ConfigError, DataError, RewardError
+from rayflow.errors import ConfigError, DataError, RewardError, StageError
 from rayflow.models.loading import classifier_config, load_sequence_classifier
 from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import base_of, config_path, loadable, resolve_model
@@ -196,7 +196,7 @@ class ClassifierReward:
         )
 
     def close(self) -> None:
-        """End vLLM's process, where there is one."""
+        """Free the model, and end vLLM's process where there is one."""
         if self._scorer is not None:
             self._scorer.close()
         self._scorer = None
@@ -210,6 +210,8 @@ class ClassifierReward:
         """
         if not responses:
             return np.empty(0, dtype=np.float64)
+        if self._scorer is None:
+            raise StageError("The reward model is closed, or was not set up.")
         # Low temperatures repeat themselves: each text is read once, with its end and without.
         ended = [True] * len(responses) if cut is None else (~np.asarray(cut, bool)).tolist()
         answers = list(zip(responses, ended, strict=True))
