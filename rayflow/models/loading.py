@@ -31,6 +31,8 @@ Role = Literal["language_model", "classifier", "new_classifier"]
 
 _HEADS = ("score.", "classifier.", "pre_classifier.", "pooler.")
 """What a sequence classifier adds to a pretrained model."""
+_NEW_HEADS = (*_HEADS, "bert.pooler.", "albert.pooler.")
+"""What training may add: a masked language model is saved without its pooler."""
 _LABEL_WEIGHTS = ("score.weight", "classifier.weight", "classifier.out_proj.weight")
 """The last layer of such a head, with one row for each label."""
 
@@ -140,7 +142,7 @@ def meta_model(model: str, role: Role) -> Any:
     else:
         config = read_config(base)
         config.num_labels = 1
-        loaded = _meta_checkpoint(AutoModelForSequenceClassification, base, config, _HEADS)
+        loaded = _meta_checkpoint(AutoModelForSequenceClassification, base, config, _NEW_HEADS)
     if loaded is not None and base != model:
         load_adapter(loaded, model)
     return loaded
@@ -342,10 +344,26 @@ def load_classifier(model: str, precision: Precision) -> tuple[nn.Module, set[st
             model,
             path,
             dtype,
-            _HEADS,
+            _NEW_HEADS,
             config=config,
         )
     return made, {"score.weight"} - checkpoint_tensors(path).keys()
+
+
+def is_encoder(config: Any) -> bool:
+    """Whether a model attends in both directions and has no decoder, as BERT and DeBERTa."""
+    from transformers.models.auto.modeling_auto import MODEL_FOR_MASKED_LM_MAPPING_NAMES
+
+    is_masked_lm = config.model_type in MODEL_FOR_MASKED_LM_MAPPING_NAMES
+    return is_masked_lm and not config.to_dict().get("is_encoder_decoder")
+
+
+def has_token_types(config: Any, tokenizer: Any) -> bool:
+    """Whether the tokenizer returns `token_type_ids` for a pair, and the model has a use for them."""
+    if "token_type_ids" not in tokenizer.model_input_names:
+        return False
+    num_types = config.to_dict().get("type_vocab_size") or 0
+    return num_types > 1 or config.model_type in ("xlnet", "funnel")
 
 
 def check_one_label(model: str) -> None:

@@ -3,8 +3,8 @@
 A policy gives log-probabilities of whole responses. The vocabulary projection is the largest tensor of a
 step, so it is computed for the positions that predict a response token only, a chunk at a time, and
 recomputed in the backward pass. A reward model gives the value of its head at a response's last token, which
-has read the prompt and all of the response. Everything else of training, from the groups to the checkpoints,
-is the same for both.
+has read the prompt and all of the response; an encoder uses its own head. Everything else of training, from
+the groups to the checkpoints, is the same for all.
 """
 
 from __future__ import annotations
@@ -18,9 +18,16 @@ from torch import nn
 
 from rayflow.core.seeds import derive
 from rayflow.errors import ModelError
-from rayflow.models.chat.template import POLICY_ENCODING
+from rayflow.models.chat.template import PAIR_ENCODING, POLICY_ENCODING
 from rayflow.models.device_map import disable_cudnn_attention
-from rayflow.models.loading import Precision, disable_dropout, load_classifier, load_model
+from rayflow.models.loading import (
+    Precision,
+    disable_dropout,
+    has_token_types,
+    is_encoder,
+    load_classifier,
+    load_model,
+)
 from rayflow.models.resolve import load_tokenizer, read_config
 from rayflow.training.adapters import add_adapter, check_start, is_adapted
 from rayflow.training.heads import chunked_logprobs, token_logprobs
@@ -127,6 +134,39 @@ class RewardScorer(nn.Module):
         return reward_tokenizer(source)
 
 
+class EncoderScorer(RewardScorer):
+    """An encoder with one label. A group's prompt is the first text of each pair, with its special tokens."""
+
+    def __init__(self, model: Any) -> None:
+        super().__init__(model)
+        self._has_token_types = has_token_types(model.config, load_tokenizer(model.name_or_path))
+
+    def forward(self, batch: Batch) -> torch.Tensor:
+        """The logit of each padded row: [m] float32."""
+        mask = batch.attention_mask
+        assert mask is not None
+        # RoBERTa counts positions by the pad token, and not by the mask.
+        pad = getattr(self.model.config, "pad_token_id", None) or 0
+        inputs = {"input_ids": batch.input_ids.masked_fill(mask == 0, pad), "attention_mask": mask}
+        if self._has_token_types:
+            prompt_lengths = mask.sum(dim=1) - batch.num_tokens
+            inputs["token_type_ids"] = (batch.position_ids >= prompt_lengths[:, None]).long()
+        return self.model(**inputs).logits[:, 0].float()
+
+    def tokenizer(self, source: str) -> Any:
+        """What is saved beside the model: the tokenizer as `source` has it."""
+        return load_tokenizer(source)
+
+
+def load_encoder(model: str, precision: Precision, seed: int) -> nn.Module:
+    """An encoder with one label, on the CPU. A missing head is initialized alike on every worker."""
+    with torch.random.fork_rng(devices=[]):
+        torch.default_generator.manual_seed(derive(seed, "reward head"))
+        made = load_classifier(model, precision)[0]
+    setattr(made.config, *PAIR_ENCODING)
+    return made
+
+
 def load_reward_model(model: str, precision: Precision, seed: int) -> nn.Module:
     """A sequence classifier with one label, on the CPU; a model that is none yet gets a new head.
 
@@ -193,7 +233,9 @@ def build_scorer(job: TrainJob) -> ResponseScorer | RewardScorer:
     options = job.options
     disable_cudnn_attention()
     scorer: ResponseScorer | RewardScorer
-    if job.objective == "reward":
+    if job.objective == "reward" and is_encoder(read_config(job.model_path)):
+        scorer = EncoderScorer(load_encoder(job.model_path, options.precision, job.seed))
+    elif job.objective == "reward":
         scorer = RewardScorer(load_reward_model(job.model_path, options.precision, job.seed))
     else:
         scorer = ResponseScorer(_policy(job))

@@ -5,7 +5,7 @@
 name: reward-classifier
 seed: 1
 
-# Any decoder-only model. It gets a new head with one output.
+# A decoder-only model, or an encoder such as cross-encoder/ms-marco-MiniLM-L6-v2. It gets a new head with one output.
 model: HuggingFaceTB/SmolLM2-135M-Instruct
 kind: classifier
 

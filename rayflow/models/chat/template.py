@@ -49,6 +49,8 @@ class NoPlaceError(ModelError):
 POLICY_ENCODING = ("rayflow_encoding", "policy")
 """Entry in the configuration of a reward model that reads what a policy reads and emits: `prompt_token_ids`,
 then `response_token_ids`, and is judged at the last of them."""
+PAIR_ENCODING = ("rayflow_encoding", "pair")
+"""The same entry of an encoder, which reads prompt and response as a pair of texts."""
 
 
 def _listed(value: Any) -> Any:

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from rayflow.errors import ModelError
 from rayflow.models.checkpoint import checkpoint_tensors
-from rayflow.models.loading import Role, check_one_label, meta_model
+from rayflow.models.loading import Role, check_one_label, is_encoder, meta_model
 from rayflow.models.quantization import check_quantization, quantization_config
 from rayflow.models.resolve import (
     adapter_config,
@@ -121,10 +121,11 @@ def _check_reward_start(model: str) -> None:
     check_one_label(model)
     model_type, loaded = _config_of(model).get("model_type"), meta_model(model, "new_classifier")
     has_class = model_type in MODEL_FOR_SEQUENCE_CLASSIFICATION_MAPPING_NAMES
-    if not has_class or (loaded is not None and "score.weight" not in loaded.state_dict()):
+    has_head = loaded is None or is_encoder(loaded.config) or "score.weight" in loaded.state_dict()
+    if not (has_class and has_head):
         raise ModelError(
-            f"Model '{model}' ({model_type}) cannot become a reward model: it needs a decoder-only language model "
-            "for which transformers has a sequence classifier with one linear head, 'score'."
+            f"Model '{model}' ({model_type}) cannot become a reward model: it needs an encoder, or a decoder-only "
+            "language model for which transformers has a sequence classifier with one linear head, 'score'."
         )
 
 

@@ -8,10 +8,10 @@ from rayflow.core.registry import resolve
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage
-from rayflow.pipeline.stages.encode import EncodeStage
 from rayflow.pipeline.stages.reward_model import (
     ByFile,
     ByHash,
+    ClassifierEncodeStage,
     HeldOut,
     JudgeStage,
     PreferenceStage,
@@ -80,7 +80,7 @@ def _held_out(config: RewardConfig) -> HeldOut:
 def _classifier(config: RewardConfig) -> tuple[Stage, Stage]:
     """One group per row: its responses are branches of one prompt, its pairs what the loss reads."""
     model = resolve_model(config.model)
-    encode = EncodeStage(
+    encode = ClassifierEncodeStage(
         name="encode",
         inputs=("prompts",),
         model=model,

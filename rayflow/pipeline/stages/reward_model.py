@@ -1,6 +1,7 @@
 """The stages that train a reward model and measure it.
 
     PreferenceStage      the labelled pairs of one source, on one side of a split. Row out: `Example`
+    ClassifierEncodeStage  for a classifier: a prompt with its responses. Row out: `Encoded`
     RankerEncodeStage    for a pairwise ranker: each pair as a text, in both orders. Row out: `Comparisons`
     RankerTrainStage     trains it to name the better response
     JudgeStage           the trained model on responses whose preferences are known. Row out: `Judged`
@@ -24,16 +25,17 @@ from rayflow.config import PromptSource
 from rayflow.config.reward import QualityOptions
 from rayflow.core.ids import pair_id, prompt_id
 from rayflow.core.options import KindOptions, build
-from rayflow.core.rows import Comparisons, Example, Failure, Judged, Prompt
+from rayflow.core.rows import Comparisons, Encoded, Example, Failure, Judged, Prompt
 from rayflow.core.seeds import rng
 from rayflow.core.stats import logit
-from rayflow.errors import DataError, RewardError
+from rayflow.errors import DataError, ModelError, RewardError
 from rayflow.evaluation.reward_quality import JudgedPairs, reward_quality
 from rayflow.losses.base import Needs
 from rayflow.models.chat.ranker_prompt import comparison_token_ids, letter_ids
 from rayflow.models.chat.reasoning import answer_in
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, fit
-from rayflow.models.resolve import context_length, load_tokenizer
+from rayflow.models.loading import is_encoder
+from rayflow.models.resolve import context_length, load_tokenizer, read_config
 from rayflow.pipeline.stages.base import (
     ShardStage,
     StageContext,
@@ -42,9 +44,12 @@ from rayflow.pipeline.stages.base import (
     read_rows,
     row_failure,
 )
+from rayflow.pipeline.stages.encode import EncodeStage
 from rayflow.pipeline.stages.prompts import PromptStage, source_identity
 from rayflow.pipeline.stages.train import TrainStage
 from rayflow.rewards.base import close_reward, preferences, reward_needs, scores_of
+from rayflow.rewards.classifier.input_encoder import InputEncoder
+from rayflow.rewards.models import checked_max_length
 from rayflow.sources.base import NO_PREFERENCE, OTHER_SPLIT, UNANSWERED
 from rayflow.sources.read import Look, ignore, read
 from rayflow.storage.artifact import Artifact, each_shard
@@ -170,6 +175,43 @@ class PreferenceStage(PromptStage):
 
 def _failure(row: Prompt, reason: str, detail: str) -> Failure:
     return Failure(prompt_id=row.prompt_id, reason=reason, detail=detail)
+
+
+class ClassifierEncodeStage(EncodeStage):
+    """For an encoder, the pairs of texts that the `classifier` reward will give it, split behind the prompt."""
+
+    def setup(self) -> None:
+        """Load the tokenizer, and see which kind of model it belongs to."""
+        super().setup()
+        config, self._pairs = read_config(self.model), None
+        if is_encoder(config):
+            limit = checked_max_length(self.model, config, self._tokenizer, None)
+            self._pairs = InputEncoder(config, self._tokenizer, "pair", limit)
+
+    def _one(self, row: Any) -> Encoded | Failure:
+        if self._pairs is None:
+            return super()._one(row)
+        try:
+            encoded = self._pairs.encode(row, [(text, True) for text in ("", *row.responses)])
+        except RewardError:
+            detail = f"a prompt with its response has more than {self._pairs.max_length} tokens"
+            return failure_of(row.prompt_id, "group longer than the context", detail)
+        empty, *whole = (np.array(ids, dtype=np.int32) for ids in encoded.input_ids)
+        start = len(empty) - 1  # of the second text, which one special token follows
+        if any(types != [0] * start + [1] * (len(types) - start) for types in encoded.token_type_ids or ()):
+            raise ModelError(
+                f"Model '{self.model}' cannot become a reward model: its token types are not BERT's."
+            )
+        return Encoded(
+            prompt_id=row.prompt_id,
+            prompt_token_ids=empty[:start],
+            responses=row.responses,
+            token_ids=tuple(ids[start:] for ids in whole),
+            accepted=np.arange(len(whole), dtype=np.int32),
+            pairs=row.pairs,
+            rewards=row.rewards,
+            finish_reasons=row.finish_reasons,
+        )
 
 
 @dataclass(kw_only=True)

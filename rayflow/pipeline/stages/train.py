@@ -21,6 +21,7 @@ from rayflow.core.rows import EncodedTarget, Endings, Row, Scores, StartResponse
 from rayflow.core.schema import view
 from rayflow.errors import DataError, StageError
 from rayflow.losses.base import Needs, needs
+from rayflow.models.loading import is_encoder
 from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import read_config
 from rayflow.pipeline.checks.models import check_training, check_whole
@@ -209,7 +210,8 @@ class TrainStage(WholeStage):
         """Why the model cannot read a prompt once for all its responses; None if it can, or is not to."""
         if self.options.share_prompt != "auto":
             return None
-        return why_not_shared(read_config(self.model))
+        config = read_config(self.model)
+        return None if is_encoder(config) else why_not_shared(config)
 
 
 @dataclass(frozen=True, kw_only=True)

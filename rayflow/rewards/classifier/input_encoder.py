@@ -17,6 +17,7 @@ from rayflow.models.chat.template import (
     prompt_token_ids,
     templated,
 )
+from rayflow.models.loading import has_token_types
 from rayflow.rewards.classifier.input_format import InputFormat, is_decoder
 
 Truncation = Literal["prompt", "longest_first"] | None
@@ -97,11 +98,8 @@ class InputEncoder:
 
     @cached_property
     def has_token_types(self) -> bool:
-        """Whether the tokenizer returns `token_type_ids` for a pair, and the model has a use for them."""
-        if self.format != "pair" or "token_type_ids" not in self.tokenizer.model_input_names:
-            return False
-        num_types = self.config.to_dict().get("type_vocab_size") or 0
-        return num_types > 1 or self.config.model_type in ("xlnet", "funnel")
+        """Whether the model tells the two texts of a pair apart by `token_type_ids`."""
+        return self.format == "pair" and has_token_types(self.config, self.tokenizer)
 
     def is_rendered(self, prompt: Prompt) -> bool:
         """Whether a plain prompt is a conversation that this model's chat template has written already."""

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
-from rayflow.models.chat.template import POLICY_ENCODING
+from rayflow.models.chat.template import PAIR_ENCODING, POLICY_ENCODING
 
 InputFormat = Literal["chat", "pair", "text", "response", "policy", "legacy"]
 
@@ -68,6 +68,8 @@ def detect_format(config: Any, tokenizer: Any) -> DetectedFormat:
     labels = {str(name).lower() for name in config.id2label.values()}
     if trained_by_rayflow(settings):
         return DetectedFormat("policy", "rayflow trained it in this format")
+    if PAIR_ENCODING in settings.items():
+        return DetectedFormat("pair", "rayflow trained it in this format")
     # Before the chat template: a fine-tuned chat model keeps its template, whatever it was trained on.
     if any(each <= labels for each in _SENTIMENT_LABELS):
         return DetectedFormat("text", "its labels are those of a sentiment model", ("response",))

@@ -17,6 +17,7 @@ from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, DataError, RewardError, StageError
+from rayflow.models.chat.template import PAIR_ENCODING
 from rayflow.models.loading import classifier_config, load_sequence_classifier
 from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import base_of, config_path, loadable, resolve_model
@@ -151,6 +152,8 @@ class ClassifierReward:
             name = "chat" if options.chat_template else detect_format(config, tokenizer).name
         elif name == "legacy" and trained_by_rayflow(config.to_dict()):
             name = "policy"
+        elif name == "legacy" and PAIR_ENCODING in config.to_dict().items():
+            name = "pair"
         max_length = checked_max_length(options.model, config, tokenizer, options.max_length)
         encoder = InputEncoder(config, tokenizer, name, max_length, options.truncation, options.pooling)
         _check_settings(options, encoder)

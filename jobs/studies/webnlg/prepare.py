@@ -1,0 +1,112 @@
+"""Writes the study's data into data/, from clones of three public repositories. See README.md.
+
+python prepare.py WEBNLG_DATASET CHALLENGE_2020 FACTSPOTTER
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import permutations
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+from xml.etree import ElementTree
+
+Row = dict[str, Any]
+SEEN = {"type1": "seen", "type2": "new entities", "type3": "new category"}
+CRITERIA_2020 = ("Correctness", "DataCoverage", "Fluency", "Relevance", "TextStructure")
+WEIGHTS_2017 = {"semantics": 0.6, "fluency": 0.2, "grammar": 0.2}
+
+
+def facts(lines: Iterable[str]) -> Row:
+    """Triples without underscores and quotation marks, and with predicates split into words."""
+    triples = []
+    for line in lines:
+        subject, predicate, value = (
+            re.sub("\"|''", "", part).replace("_", " ").strip() for part in line.split(" | ")
+        )
+        triples.append([subject, re.sub(r"(?<=[a-z])(?=[A-Z])", " ", predicate).lower(), value])
+    return {"prompt": f"Facts: {'; '.join(map(' | '.join, triples))}\nText:", "triples": triples}
+
+
+def entries(files: Iterable[Path]) -> Iterator[Row]:
+    for file in sorted(files, key=str):
+        for entry in ElementTree.parse(file).iter("entry"):
+            references = [" ".join((text.text or "").split()) for text in entry.iter("lex")]
+            row = facts(triple.text or "" for triple in entry.iter("mtriple"))
+            yield row | {
+                "target": f" {references[0]}",
+                "references": references,
+                "category": entry.get("category"),
+            }
+
+
+def inputs(release: Path) -> Iterator[tuple[str, Row]]:
+    for part in ("train", "dev"):
+        yield from ((f"{part}-{n}", row) for n, row in enumerate(entries((release / part).glob("*/*.xml"))))
+    types = json.loads((release / "test/rdf-to-text-generation-test-instance-types.json").read_bytes())
+    for n, row in enumerate(entries([release / "test/rdf-to-text-generation-test-data-with-refs-en.xml"])):
+        yield f"test-{n}", row | {"seen": SEEN[types[f"Id{n + 1}"]]}
+
+
+def preferences(prompt: str, rated: Iterable[tuple[str, float]], margin: float) -> Row:
+    """Equal texts are merged. Two texts are a pair if their mean ratings differ by `margin`."""
+    ratings = defaultdict(list)
+    for text, rating in rated:
+        if text.strip() not in ("", "null"):  # a system that gave no text
+            ratings[f" {' '.join(text.split())}"].append(rating)
+    scores = [fmean(each) for each in ratings.values()]
+    pairs = [
+        [i, j] for i, j in permutations(range(len(scores)), 2) if round(scores[i] - scores[j], 6) >= margin
+    ]
+    return {
+        "prompt": prompt,
+        "responses": list(ratings),
+        "scores": [round(s, 3) for s in scores],
+        "pairs": pairs,
+    }
+
+
+def lines(path: Path) -> list[str]:
+    return path.read_text(encoding="utf-8").split("\n")
+
+
+def rated_2020(clone: Path, rows: dict[str, Row]) -> Iterator[tuple[str, Row]]:
+    texts = {file.parent.name: lines(file) for file in clone.glob("submissions/rdf2text/en/*/primary.en")}
+    results = clone / "evaluation/human-evaluation/results/en/english_humeval_data_all_teams.json"
+    rated = defaultdict(list)
+    for result in json.loads(results.read_bytes()):
+        if (system := result["submission_id"]) in texts:
+            number = int(result["sample_id"])
+            rated[number].append((texts[system][number - 1], fmean(result[name] for name in CRITERIA_2020)))
+    for number, each in rated.items():
+        yield f"2020-{number}", preferences(rows[f"test-{number - 1}"]["prompt"], each, 10)
+
+
+def rated_2017(clone: Path) -> Iterator[tuple[str, Row]]:
+    root = clone / "webnlg-human-judgement/datasets/webnlg2017"
+    rated = defaultdict(list)
+    for file in sorted(root.glob("teams-generations/*.txt")):
+        columns = [lines(root / "human-annotations" / name / file.name) for name in WEIGHTS_2017]
+        for number, (text, *ratings) in enumerate(zip(lines(file), *columns, strict=False)):
+            weighted = zip(WEIGHTS_2017.values(), ratings, strict=True)
+            rated[number].append((text, sum(weight * float(rating) for weight, rating in weighted)))
+    for number, line in enumerate(lines(root / "triples.txt")):
+        yield f"2017-{number}", preferences(facts(line.split("<br>"))["prompt"], rated[number], 0.4)
+
+
+def main(webnlg: Path, challenge: Path, factspotter: Path) -> None:
+    rows = dict(inputs(webnlg / "release_v3.0/en"))
+    rows |= dict(rated_2020(challenge, rows)) | dict(rated_2017(factspotter))
+    Path("data").mkdir(exist_ok=True)
+    for split, ids in json.loads(Path(__file__).with_name("splits.json").read_bytes()).items():
+        text = "".join(json.dumps({"prompt_id": each, **rows[each]}) + "\n" for each in ids.split())
+        Path("data", f"{split}.jsonl").write_text(text)
+
+
+if __name__ == "__main__":
+    main(*map(Path, sys.argv[1:]))
