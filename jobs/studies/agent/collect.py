@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import json
 import random
+import re
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -17,24 +18,9 @@ import requests
 
 SYSTEM = "Look facts up with the tools, one call at a time. Then answer in one sentence."
 MAX_TURNS = 5
-CITIES = [
-    "Lisbon",
-    "Oslo",
-    "Kyoto",
-    "Denver",
-    "Perth",
-    "Quito",
-    "Accra",
-    "Leeds",
-    "Turin",
-    "Pune",
-    "Graz",
-    "Tampa",
-    "Busan",
-    "Lyon",
-    "Cusco",
-    "Malmo",
-]
+CITIES = re.findall(
+    r"\w+", "Lisbon Oslo Kyoto Denver Perth Quito Accra Leeds Turin Pune Graz Tampa Busan Lyon Cusco Malmo"
+)
 KINDS = {"order": ("customer", "product"), "customer": (), "product": ("supplier",), "supplier": ()}
 """Each kind of record, and the kinds that it refers to."""
 TOOLS = [
@@ -131,11 +117,8 @@ def main() -> None:
 
     def one(index: int) -> dict[str, Any]:
         def complete(messages: list[dict[str, Any]]) -> dict[str, Any]:
-            sampling = {
-                "temperature": options.temperature,
-                "max_tokens": 48,
-                "seed": 100 * index + len(messages),
-            }
+            # No seed: with one, vLLM's CPU build crashes when it splits a prompt between two steps.
+            sampling = {"temperature": options.temperature, "max_tokens": 48}
             body = {"model": model, "messages": messages, "tools": TOOLS, **sampling}
             response = requests.post(f"{options.url}/chat/completions", json=body, timeout=600)
             response.raise_for_status()

@@ -4,8 +4,10 @@ set -euo pipefail
 here=$(dirname "$0") port=${PORT:-8000}
 
 serve() {
-  VLLM_CPU_KVCACHE_SPACE=3 vllm serve "$1" --host 127.0.0.1 --port "$port" --dtype float32 --max-model-len 1024 \
-    --enforce-eager --enable-auto-tool-choice --tool-call-parser hermes >>server.log 2>&1 &
+  # The server of `vllm serve`, a command that fails in the CPU build.
+  VLLM_CPU_KVCACHE_SPACE=3 python -m vllm.entrypoints.openai.api_server --model "$1" --host 127.0.0.1 --port "$port" \
+    --dtype float32 --max-model-len 1024 --block-size 32 --enforce-eager \
+    --enable-auto-tool-choice --tool-call-parser hermes >>server.log 2>&1 &
   server=$!
   trap 'kill $server' EXIT
   until curl -sf "http://127.0.0.1:$port/health"; do kill -0 $server && sleep 2 || exit 1; done
