@@ -214,8 +214,8 @@ def test_a_day_is_computed_again_from_its_present_data(daily: Daily, monkeypatch
         daily.night(1, range(30, 35), "refresh.gate={max_reward_shift: null, max_reward_distance: null}")
     assert daily.lowest_reward() < -8
     daily.asked()
-    assert daily.night(1, range(30, 37)).repeated
-    entry = daily.night(1, None, "refresh.gate.max_reward_distance=null", recompute=True)
+    assert daily.night(1).repeated
+    entry = daily.night(1, range(30, 37), "refresh.gate.max_reward_distance=null", recompute=True)
     assert entry.status == "promoted" and daily.todo() == {"recompute": 5, "new": 2}
     assert len(daily.asked()) == 7 and daily.lowest_reward() >= 0
     with pytest.raises(ConfigError, match="would replace"):
