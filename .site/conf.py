@@ -14,7 +14,8 @@ NAVIGATION = {
         rayflow/rewards/verifiers/constraints rayflow/rewards/verifiers/tool_call rayflow/rewards/judge/README
         rayflow/tools/check_judge/README rayflow/rewards/guards rayflow/rewards/by_task rayflow/rewards/chain""",
     "Train": """rayflow/training/search rayflow/selection/README rayflow/losses/README rayflow/training/README
-        rayflow/training/memory rayflow/training/passes rayflow/training/saved_models rayflow/pipeline/rounds""",
+        rayflow/training/lora rayflow/training/memory rayflow/training/passes rayflow/training/saved_models
+        rayflow/pipeline/rounds""",
     "Inspect a result": """rayflow/pipeline/README rayflow/viewer/README rayflow/evaluation/README
         rayflow/study/README""",
     "Scale": """cluster/README cluster/gpus rayflow/pipeline/CAPACITY cluster/submit cluster/kubernetes cluster/images

@@ -49,6 +49,10 @@ def plan_of(name: str) -> str:
     return "".join(f"{line.rstrip()}\n" for line in lines if "keep_checkpoints" not in line)
 
 
+def estimates_in(plan: str) -> str:
+    return plan[plan.index("Learning rate search:") :]
+
+
 def shown(name: str) -> re.Pattern[str]:
     return re.compile(rf"(?<=<!-- {name} -->\n```text\n).*?(?=```)", re.DOTALL)
 
@@ -71,7 +75,9 @@ def test_the_page_shows_the_plan_that_the_dry_run_prints(name: str) -> None:
     plan = plan_of(name)
     (served,) = re.findall(rf"runs/{name}/(\S+)/model", PAGE.read_text())
     assert f"\n{served} " in plan
-    assert shown(name).search(PAGE.read_text())[0] == plan, "run python -m tests.jobs.test_tutorial"
+    assert shown(name).search(PAGE.read_text())[0] == estimates_in(plan), (
+        "run python -m tests.jobs.test_tutorial"
+    )
 
 
 @pytest.mark.parametrize("line", [line for line in RUNS if "--set name=" in line])
@@ -122,4 +128,4 @@ if __name__ == "__main__":
         write_all(Path(scratch), f"{scratch}/tiny")
         for each in NAMES:
             before, after = shown(each).split(PAGE.read_text(), maxsplit=1)
-            PAGE.write_text(before + plan_of(each) + after)
+            PAGE.write_text(before + estimates_in(plan_of(each)) + after)
