@@ -120,7 +120,7 @@ def _episode(value: Any, column: str) -> Episode:
             rewards = rewards_of(value, reward_column(value, None), None)
             return replace(_episode(value[inner], column), reward=rewards[0] if rewards else None)
     if isinstance(value, dict | list):
-        return Episode(messages_of(value if isinstance(value, list) else [value]))
+        return Episode(messages_of(value if isinstance(value, list) else [value], logged=True))
     return Episode([{"role": "assistant", "content": "" if value is None else str(value)}])
 
 
@@ -130,7 +130,9 @@ def _from_api(response: dict[str, Any]) -> Episode:
     if not all(isinstance(each, dict) for each in items):
         raise RowError(WRONG_TYPE, "'response.output' must be one list of the Responses API's items")
     truncated = (response.get("incomplete_details") or {}).get("reason") == "max_output_tokens"
-    episode = Episode(messages_of(list(map(_with_reasoning, items))) if items else [], truncated=truncated)
+    episode = Episode(
+        messages_of(list(map(_with_reasoning, items)), logged=True) if items else [], truncated=truncated
+    )
     calls = [each for each in items if each.get("generation_token_ids")]
     if not calls:
         return episode

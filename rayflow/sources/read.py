@@ -492,7 +492,7 @@ class _GivenReader(_Reader):
         )
         values, roles = found.values, found.columns.read
         is_open = GYM_REQUEST in row and not values.get("messages")  # the conversation begins in the response
-        turns = [] if is_open else messages_of(turns_of(values))
+        turns = [] if is_open else messages_of(turns_of(values), logged=True)
         answer = next((name for name, role in roles.items() if role == "target"), "")
         if (
             rewards_at

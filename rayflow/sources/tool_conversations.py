@@ -138,10 +138,11 @@ def recorded_turn(value: Any) -> ParsedTurn | None:
     return ParsedTurn("", tuple(map(_call, items))) if is_calls else None
 
 
-def messages_of(value: Any) -> list[Turn]:
+def messages_of(value: Any, logged: bool = False) -> list[Turn]:
     """The turns as chat templates read them. Consecutive turns of the assistant are one, and calls get new ids.
 
-    A turn that is marked as nothing to learn keeps `weight: 0`.
+    A turn that is marked as nothing to learn keeps `weight: 0`. In `logged` turns, text with a broken call stays
+    text: it is what a model wrote in an episode that failed.
 
     Raises:
         RowError: a turn cannot be read, or has images.
@@ -167,7 +168,12 @@ def messages_of(value: Any) -> list[Turn]:
         if role != "assistant":
             messages.append(message)
             continue
-        message["content"], calls = _content_and_calls(message["content"], turn)
+        try:
+            message["content"], calls = _content_and_calls(message["content"], turn)
+        except RowError:
+            if not logged or any(not is_empty(turn.get(key)) for key in _CALL_KEYS):
+                raise
+            calls = []
         if any(turn.get(key) is not None and is_good(turn[key]) is False for key in _LEARNED):
             message["weight"] = 0
         if messages and messages[-1]["role"] == "assistant":

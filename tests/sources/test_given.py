@@ -132,3 +132,11 @@ def test_scattered_rows_are_grouped_in_bounded_memory(tmp_path, monkeypatch):
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
     assert groups == [list(range(i, 1000, 100)) for i in range(100)] and peak < path.stat().st_size / 3
+
+
+@pytest.mark.parametrize("broken", ['<tool_call>\n{"name": "get", "argu', "<tool_call>get it</tool_call>"])
+def test_a_broken_call_is_a_failed_episode_and_no_unreadable_row(broken, tmp_path):
+    tools = [{"type": "function", "function": {"name": "get", "parameters": {"type": "object"}}}]
+    rows = [{"messages": [ASK, says(text)], "tools": tools, "reward": text == "a"} for text in (broken, "a")]
+    (prompt,), failures = rows_of(tmp_path, rows)
+    assert not failures and rated(prompt) == [(broken, 0), ("a", 1)]

@@ -16,7 +16,7 @@ from typing import Any
 
 import requests
 
-SYSTEM = "Look facts up with the tools, one call at a time. Then answer in one sentence."
+SYSTEM = "You are a helpful assistant. Call the tools until you have the answer."
 MAX_TURNS = 5
 CITIES = re.findall(
     r"\w+", "Lisbon Oslo Kyoto Denver Perth Quito Accra Leeds Turin Pune Graz Tampa Busan Lyon Cusco Malmo"
@@ -28,27 +28,33 @@ TOOLS = [
         "type": "function",
         "function": {
             "name": f"get_{kind}",
-            "description": f"Look up a {kind}.",
-            "parameters": {"type": "object", "properties": {"id": {"type": "string"}}, "required": ["id"]},
+            "description": f"Returns the {kind}'s {' and '.join(f'{other}_id' for other in others) or 'city'}.",
+            "parameters": {
+                "type": "object",
+                "properties": {f"{kind}_id": {"type": "string"}},
+                "required": [f"{kind}_id"],
+            },
         },
     }
-    for kind in KINDS
+    for kind, others in KINDS.items()
 ]
 # The held-out tasks have other records, and other wordings.
 QUESTIONS = {
     "train": {
         "customer": [
-            "In which city does the customer of order {} live?",
-            "Find the city of order {}'s customer.",
+            "Get order {}. Then get its customer, and tell me the customer's city.",
+            "First look up order {}. Next, look up the customer who placed it. Which city do they live in?",
         ],
         "supplier": [
-            "In which city is the supplier of the product in order {}?",
-            "Find the city of the supplier whose product is in order {}.",
+            "Get order {}. Then get its product, then the product's supplier, and tell me the supplier's city.",
+            "First look up order {}. Next, look up the product in it, and its supplier. Which city is that in?",
         ],
     },
     "test": {
-        "customer": ["Order {} was placed by a customer. What is their city?"],
-        "supplier": ["Order {} holds a product. What city is that product's supplier in?"],
+        "customer": ["Fetch order {}, and after that the customer behind it. What is their city?"],
+        "supplier": [
+            "Fetch order {}, after that its product, and finally who supplies it. What is their city?"
+        ],
     },
 }
 
@@ -75,11 +81,12 @@ def make_task(split: str, number: int) -> Task:
 
 
 def call_tool(task: Task, function: dict[str, str]) -> dict[str, str]:
+    kind = function["name"].removeprefix("get_")
     try:
-        key = str(json.loads(function["arguments"])["id"])
+        key = str(json.loads(function["arguments"])[f"{kind}_id"])
     except (ValueError, KeyError, TypeError):
-        return {"error": "needs an id"}
-    is_own = function["name"].removeprefix("get_")[:1].upper() == key[:1]
+        return {"error": f"needs {kind}_id"}
+    is_own = kind[:1].upper() == key[:1]
     return task.records[key] if is_own and key in task.records else {"error": "not found"}
 
 
@@ -118,7 +125,7 @@ def main() -> None:
     def one(index: int) -> dict[str, Any]:
         def complete(messages: list[dict[str, Any]]) -> dict[str, Any]:
             # No seed: with one, vLLM's CPU build crashes when it splits a prompt between two steps.
-            sampling = {"temperature": options.temperature, "max_tokens": 48}
+            sampling = {"temperature": options.temperature, "max_tokens": 80}
             body = {"model": model, "messages": messages, "tools": TOOLS, **sampling}
             response = requests.post(f"{options.url}/chat/completions", json=body, timeout=600)
             response.raise_for_status()

@@ -6,7 +6,7 @@ here=$(dirname "$0") port=${PORT:-8000}
 serve() {
   # The server of `vllm serve`, a command that fails in the CPU build.
   VLLM_CPU_KVCACHE_SPACE=3 python -m vllm.entrypoints.openai.api_server --model "$1" --host 127.0.0.1 --port "$port" \
-    --dtype float32 --max-model-len 1024 --block-size 32 --enforce-eager \
+    --dtype float32 --max-model-len 1024 --block-size 32 --enforce-eager --distributed-executor-backend uni \
     --enable-auto-tool-choice --tool-call-parser hermes >>server.log 2>&1 &
   server=$!
   trap 'kill $server' EXIT
@@ -17,13 +17,13 @@ collect() { python "$here/collect.py" "$@" --url "http://127.0.0.1:$port/v1"; }
 
 if [ ! -e before.jsonl ]; then
   serve ibm-granite/granite-4.0-350m
-  collect train episodes.jsonl --tasks 32 --episodes 6 --temperature 1
-  collect test before.jsonl --tasks 60
+  collect train episodes.jsonl --tasks 40 --episodes 2 --temperature 1
+  collect test before.jsonl --tasks 50
   stop
 fi
 rayflow run "$here/agent.yaml"
 serve runs/agent/*-train/model
-collect test after.jsonl --tasks 60
+collect test after.jsonl --tasks 50
 stop
 python - <<'PYTHON'
 import json
