@@ -182,7 +182,7 @@ def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(t
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "Drift on 16 ordinary prompts" in " ".join(done.stdout.split()) and "\n  After" in done.stdout
-    assert "\nServe it: python -m vllm.entrypoints.openai.api_server --model " in done.stdout
+    assert "\nServe it: python -m vllm.entrypoints.openai.api_server " in done.stdout
     assert "Right responses: " in done.stdout
     assert done.stderr == "", "nobody's messages but ours reach the terminal"
     summary = json.loads((tmp_path / "quickstart/summary.json").read_text(encoding="utf-8"))

@@ -27,12 +27,17 @@ def broken_beside(torch: str, versions: Mapping[str, str]) -> list[str]:
     return [n for n in VISION if n in versions and not versions[n].endswith(("+cpu", f"+{STAND_IN}"))]
 
 
+def broken_packages() -> list[str]:
+    """Those of `VISION` that are installed here, and cannot be imported."""
+    return broken_beside(_version("torch"), {name: v for name in VISION if (v := _version(name))})
+
+
 def hide_broken_packages() -> None:
     """Hide them from this process, which has not imported any, and from those that it starts from now on.
 
     Processes that others start, such as Ray's on another machine, call this themselves.
     """
-    names = broken_beside(_version("torch"), {name: v for name in VISION if (v := _version(name))})
+    names = broken_packages()
     if not names:
         return
     for name in names:

@@ -5,7 +5,8 @@ model: ibm-granite/granite-4.0-350m
 
 source: given
 prompts: {train: {path: episodes.jsonl}}
-select: {kind: top_k, num_accepted: 1, min_reward: 1}
+select: {min_reward: 1}
 
-train: {loss: sft, learning_rate: 2.0e-5, batch_size: 2, precision: float32, checkpoint_every_steps: 0}
+# This model needs a low rate: one step at 2e-5 raises its training loss tenfold.
+train: {loss: sft, learning_rate: 1.0e-6, batch_size: 2, precision: float32, checkpoint_every_steps: 0}
 compute: {runner: local}
