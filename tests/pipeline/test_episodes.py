@@ -135,6 +135,9 @@ def test_pairs_of_episodes_are_trained_selected_again_traced_and_exported(tiny_m
     assert [turn["content"] for turn in pair["chosen"]] == ["", "red", "red"] and pair["tools"] == TOOLS
     assert pair["chosen"][0]["tool_calls"][0]["function"]["name"] == "look" and pair["prompt"] == [ASK]
     assert "assistant: blue" in command("lineage", run.folder, pair["pair_id"])
+    assert "Diagnosis: " in command("diagnose", run.folder)
+    card = command("publish", run.folder, "me/pairs", "--preferences", "--dry-run")
+    assert "| Responses by | the source dataset |" in card and "temperature" not in card
     again = ("--set=select={kind: top_k, num_accepted: 1}", "--set=pair=none", "--set=train.loss=sft")
     assert "stored" in command("select", run.folder, "--name=best", *again)
     assert json.loads((tmp_path / "best/summary.json").read_text())["selection"]["num_accepted"] == 2

@@ -37,3 +37,23 @@ def test_sources_origins_and_criteria_of_a_run(tmp_path, serve):
     text = text_of(site.get("/?source=rare&full=1"))
     assert "second 0" in text and "4 candidates" in text and "Label mass rating" in text
     assert len(re.findall(r"#\d [^#]*(#\d[^#]*)?\bhot\b", text)) == 2
+
+
+def test_given_episodes_with_the_datas_rewards(tmp_path, tiny_model, serve):
+    def episode(answer, reward):
+        texts = ("write a review", "which play", "the film", answer)
+        turns = [{"role": ("user", "assistant")[i % 2], "content": text} for i, text in enumerate(texts)]
+        return json.dumps({"messages": turns, "reward": reward}) + "\n"
+
+    (path := tmp_path / "log.jsonl").write_text(episode("a joy", 1) + episode("dull", 0))
+    settings = {
+        "name": "logs",
+        "runs_dir": str(tmp_path),
+        "model": tiny_model,
+        "source": "given",
+        "prompts": {"train": {"path": str(path)}},
+        "compute": {"runner": "local"},
+    }
+    text = text_of(serve(rayflow.run(settings, until="select", quiet=True).folder).get("/?full=1"))
+    assert "2 candidates" in text and "1 right" in text
+    assert text.index("which play") < text.index("a joy") < text.index("dull")

@@ -199,7 +199,7 @@ class ColumnScoreStage(ShardStage):
 
     def identity(self) -> dict[str, Any]:
         """Nothing decides them."""
-        return {"reward": "given"}
+        return {"reward": {"kind": "given"}}
 
     async def process(self, rows: Sequence[Scores]) -> Sequence[Scores | Failure]:
         """Row by row."""

@@ -273,11 +273,13 @@ def subject(plan: Plan, folder: str) -> Subject:
         drawn = [
             f"{each.sampling.num_candidates} candidates of {each.name}" for each in sampling.resolved_sources
         ]
+    if config.source == "given":
+        drawn = ["responses from the dataset"]
     return Subject(
         name=config.name,
         created=datetime.now(tz=UTC),
         model=", ".join(models) or Path(sampling.model or config.model).name,
         sampling=", ".join(drawn),
-        reward=title_of(config.reward),
+        reward=title_of(config.reward) if config.reward else "the dataset's",
         folder=folder,
     )

@@ -187,7 +187,11 @@ def _data_set(name: str, config: RunConfig | None, wishes: Wishes, folder: Path)
             "Method": " x ".join(title_of(part) for part in (config.select, config.pair) if part),
             "Seed": config.seed,
         }
-        if sources := config.sample.resolved_sources:
+        if config.source == "given":
+            del facts["Candidates"]
+            facts["Responses by"] = "the source dataset"
+            facts["Reward"] = _reward(config.reward) if config.reward else "the source dataset's"
+        elif sources := config.sample.resolved_sources:
             policy = wishes.base_model or _public_name(config.model)
             models = {
                 each.name: _public_name(each.model_name) if each.model_name else policy for each in sources
