@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from rayflow.storage.bucket.path import Bucket
 from tests.buckets.conftest import command, command_apart
 from tests.refresh.conftest import DAYS, Nightly
 
 
+@pytest.mark.long
 def test_a_night_in_a_bucket_is_told_once_and_checked_from_outside(bucket: Bucket, tmp_path: Path) -> None:
     nightly, told = Nightly(tmp_path), tmp_path / "told"
     settings = (f"runs_dir={bucket}/runs", f"notify.command='echo $RAYFLOW_EVENT >> {told}'")

@@ -38,6 +38,7 @@ def home() -> Iterator[Path]:
         pytest.param(signal.SIGINT, "ray", marks=pytest.mark.chaos),
     ],
 )
+@pytest.mark.long
 def test_a_run_that_is_told_to_stop_ends_in_order(
     runner: str,
     number: signal.Signals,

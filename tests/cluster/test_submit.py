@@ -139,6 +139,7 @@ def test_a_refresh_is_sent_with_its_day_and_that_days_data(refresh: RefreshConfi
         prepared(refresh, tmp_path / "d")
 
 
+@pytest.mark.long
 def test_a_submitted_refresh_finds_the_days_that_were_skipped(refresh: RefreshConfig, tmp_path: Path) -> None:
     def stored(folder: str, **options: object) -> dict[str, str]:
         prepared(refresh, tmp_path / folder, date="2026-11-20", **options)
@@ -158,6 +159,7 @@ def test_a_submitted_refresh_finds_the_days_that_were_skipped(refresh: RefreshCo
     )
 
 
+@pytest.mark.long
 def test_the_key_is_the_name_and_what_is_sent(config: RunConfig, tmp_path: Path) -> None:  # noqa: F811
     keys = [prepared(config, tmp_path / each).key for each in "ab"]
     assert keys[0] == keys[1] and keys[0].startswith("small-")
@@ -216,6 +218,7 @@ PARTS = [path for path in CONFIGS if STUDY.parent in path.parents and "\nparts:"
 
 
 @pytest.mark.parametrize("path", [each for each in CONFIGS if each not in PARTS], ids=lambda path: path.stem)
+@pytest.mark.long
 def test_every_configuration_can_be_submitted(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(ROOT)
     words = ["submit", str(path), "--dry-run", "--set", "runs_dir=/shared/runs"]

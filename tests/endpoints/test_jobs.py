@@ -135,6 +135,7 @@ def test_after_a_kill_at_most_the_requests_in_flight_are_paid_again(
     assert rewards(tmp_path / "runs" / "paid") == rewards(tmp_path / "runs" / "whole") != []
 
 
+@pytest.mark.long
 def test_a_night_is_stopped_by_its_budget_and_resumed(
     server: StandIn, tmp_path: Path, tiny_model: str
 ) -> None:

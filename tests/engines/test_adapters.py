@@ -36,6 +36,7 @@ def logprobs(model: str, responses: tuple[np.ndarray, ...]) -> np.ndarray:
 
 
 @pytest.mark.parametrize("kind", ["transformers", pytest.param("vllm", marks=pytest.mark.engine)])
+@pytest.mark.long
 async def test_an_engine_samples_with_the_adapter(kind: str, adapter: str, tiny_model: str) -> None:
     pytest.importorskip(kind)
     engine = build("engine", resolve("engine", kind).Config(dtype="float32", **ENGINES[kind]))

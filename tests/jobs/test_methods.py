@@ -191,6 +191,7 @@ def trained(folder: Path, model: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("path", METHODS, ids=lambda path: path.stem)
+@pytest.mark.long
 def test_the_method_runs_from_its_prompts_to_its_report(path, tiny_model, tmp_path, monkeypatch):
     monkeypatch.chdir(ROOT)
     config = small(path, tiny_model, tmp_path)

@@ -6,11 +6,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from rayflow.refresh.folder import RefreshFolder
 
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.long
 def test_the_shipped_configuration_refreshes_on_the_fake_engine(tmp_path: Path) -> None:
     settings = {
         "runs_dir": tmp_path,

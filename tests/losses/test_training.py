@@ -27,6 +27,7 @@ def groups(tiny_model, tmp_path_factory):
 
 
 @pytest.mark.parametrize("kind", sorted(FAMILIES["loss"]))
+@pytest.mark.long
 def test_every_loss_falls_in_training(kind, tiny_model, groups, tmp_path):
     job = small_job(
         tiny_model,

@@ -136,11 +136,21 @@ def test_pairs_of_episodes_are_trained_selected_again_traced_and_exported(tiny_m
     assert pair["chosen"][0]["tool_calls"][0]["function"]["name"] == "look" and pair["prompt"] == [ASK]
     assert "assistant: blue" in command("lineage", run.folder, pair["pair_id"])
     assert "Diagnosis: " in command("diagnose", run.folder)
-    card = command("publish", run.folder, "me/pairs", "--preferences", "--dry-run")
-    assert "| Responses by | the source dataset |" in card and "temperature" not in card
     again = ("--set=select={kind: top_k, num_accepted: 1}", "--set=pair=none", "--set=train.loss=sft")
     assert "stored" in command("select", run.folder, "--name=best", *again)
     assert json.loads((tmp_path / "best/summary.json").read_text())["selection"]["num_accepted"] == 2
+
+
+def test_a_dataset_card_does_not_credit_the_policy_with_given_responses(tiny_model, tmp_path):
+    rows = [{"question": "Alone?", "response": text, "reward": text == "yes"} for text in ("yes", "no")]
+    settings = {
+        key: value
+        for key, value in given(tmp_path, tiny_model, rows).items()
+        if key not in ("select", "train")
+    }
+    run = rayflow.run(settings, until="select")
+    card = command("publish", run.folder, "me/pairs", "--preferences", "--dry-run")
+    assert "| Responses by | the source dataset |" in card and "temperature" not in card
 
 
 def test_a_reward_scores_what_the_data_has_not_rated(tiny_model, tmp_path):

@@ -94,6 +94,7 @@ PAIRS = {"select": "all", "pair": "best_worst", "train": {"precision": "float32"
 
 
 @pytest.mark.parametrize("kind", ["classifier", "ranker", "judge", "ensemble", "chain", "by_task", "plug-in"])
+@pytest.mark.long
 def test_every_step_ends_without_a_model(kind, rewards, alive, settings, tiny_model, tmp_path, monkeypatch):
     after, run_shards, train = {}, LocalRunner.run_shards, LocalRunner.train
 
@@ -117,6 +118,7 @@ def test_every_step_ends_without_a_model(kind, rewards, alive, settings, tiny_mo
 
 
 @pytest.mark.parametrize("kind", ["classifier", "plug-in"])
+@pytest.mark.long
 def test_resident_workers_leave_the_gpu_empty(
     kind, rewards, alive, settings, tiny_model, tmp_path, monkeypatch
 ):

@@ -167,6 +167,7 @@ def test_a_dry_run_shows_the_first_round(settings: dict) -> None:
     assert not config.root.exists()
 
 
+@pytest.mark.long
 def test_each_round_draws_with_numbers_of_its_own(settings: dict) -> None:
     """From equal seeds a policy that has hardly changed would draw nearly the same texts again."""
     settings = {**settings, "train": {**settings["train"], "learning_rate": 1e-12}}

@@ -59,6 +59,7 @@ ROUND_2 = {
 }
 
 
+@pytest.mark.long
 def test_a_round_whose_policy_was_trained_anew_draws_from_the_new_one(settings: dict, faster: dict) -> None:
     root, _ = run(settings)
     before = made(root)

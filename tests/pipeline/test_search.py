@@ -169,6 +169,7 @@ def test_the_starting_model_is_kept_if_the_second_opinion_likes_no_other(tmp_pat
     assert kept.read_bytes() == (Path(tiny_model) / "model.safetensors").read_bytes()
 
 
+@pytest.mark.long
 def test_a_later_round_begins_at_the_winner_and_measures_drift_from_the_first_model(
     tmp_path, tiny_model
 ) -> None:

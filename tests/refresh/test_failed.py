@@ -55,6 +55,7 @@ def test_prompts_that_failed_in_a_version_that_was_held_back_come_back_the_next_
     assert len(daily.nightly.asked()) == 2  # nothing spoke against the responses: they are only scored again
 
 
+@pytest.mark.long
 def test_a_held_back_day_that_is_called_again_is_held_back_again_until_its_prompts_are_computed(
     daily: Daily,
 ) -> None:

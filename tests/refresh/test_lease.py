@@ -238,6 +238,7 @@ def test_a_folder_that_another_refresh_is_just_making_is_not_a_strangers(
     assert ours.name == "nightly" and ours.attempts.is_dir()
 
 
+@pytest.mark.long
 def test_of_two_processes_that_refresh_at_once_one_is_told_to_come_back(nightly: Nightly) -> None:
     text = nightly.path.read_text().replace("log:", "latency_seconds: 0.3\n    log:")
     nightly.path.write_text(text)

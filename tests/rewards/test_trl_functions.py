@@ -51,6 +51,7 @@ def function(name):
     return {"kind": "function", "function": f"{MODULE}:{name}", "in_process": True}
 
 
+@pytest.mark.long
 def test_a_run_and_score_give_trls_numbers(tiny_model, tmp_path):
     from trl import rewards
 

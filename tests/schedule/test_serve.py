@@ -176,6 +176,7 @@ def test_run_now_shows_what_the_command_says_and_exits_as_it_does(
     assert wrong.returncode == 1 and "is not a date" in wrong.stderr
 
 
+@pytest.mark.long
 def test_ctrl_c_on_run_now_ends_the_command_and_a_second_call_takes_it_up(
     ledger: Ledger, due: Schedule, program: Program
 ) -> None:

@@ -20,6 +20,7 @@ pytestmark = pytest.mark.parametrize("user", since("008503d"), indirect=True)
 
 
 @pytest.mark.parametrize("name", ["adapter", "reasoning", "mixture"])
+@pytest.mark.long
 def test_a_finished_run_is_whole_and_nothing_is_computed_again(user, name):
     before = user.json(f"runs/{name}/summary.json")
     user.calls("verify", f"runs/{name}")
@@ -30,6 +31,7 @@ def test_a_finished_run_is_whole_and_nothing_is_computed_again(user, name):
 
 
 @pytest.mark.parametrize("name", ["reasoning", "mixture"])
+@pytest.mark.long
 def test_a_new_run_has_the_columns_and_rows_of_the_stored_one(user, name):
     stored = user.rows(f"runs/{name}")
     shutil.rmtree(f"runs/{name}")
@@ -68,6 +70,7 @@ def test_a_stored_adapter_is_merged(user):
     assert changed and all(name.endswith("proj.weight") for name in changed)
 
 
+@pytest.mark.long
 def test_runs_in_a_bucket_are_read_and_resumed(user, monkeypatch, tmp_path_factory):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path_factory.mktemp("cache")))
     runs = f"s3://{bucket.NAME}/runs"

@@ -188,6 +188,7 @@ def test_a_measurement_without_divergence_is_an_error_before_anything_runs(tiny_
     assert not any(tmp_path.iterdir())
 
 
+@pytest.mark.long
 def test_a_study_runs_shares_stages_resumes_and_is_reported(tiny_model, tmp_path, monkeypatch):
     monkeypatch.chdir(ROOT)
     study = small(tiny_model, tmp_path)

@@ -227,6 +227,7 @@ def level(prompt: str, response: str) -> float:
 @pytest.mark.parametrize(
     "check", sorted(set(GateOptions.model_fields) - {"max_rescore_drift", "max_reversed"})
 )  # see test_recovery and test_promotion
+@pytest.mark.long
 def test_a_refresh_that_fails_a_check_is_held_back_for_that_reason(refreshed: Nightly, check: str) -> None:
     assert refreshed.run(DAYS[1], *PROVOKED[check], "sample.temperature=0.9") == 3
     newest = refreshed.root.records()[-1]

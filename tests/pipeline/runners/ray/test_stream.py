@@ -40,6 +40,7 @@ def test_the_ray_runner_stores_what_the_local_runner_stores(config: RunConfig) -
     assert list((other.root / "logs").glob("sample-*.log"))
 
 
+@pytest.mark.long
 def test_one_engine_on_ray_answers_the_prompts_of_the_evaluation_too(evaluated: dict) -> None:  # noqa: F811
     compute = {"shard_size": 4, "sample": {"num_cpus": 1}, "score": {"num_cpus": 0.25}}
     here = before_training(RunConfig.model_validate(evaluated))
@@ -51,6 +52,7 @@ def test_one_engine_on_ray_answers_the_prompts_of_the_evaluation_too(evaluated: 
     assert sorted(logs) == ["sample", "score"]
 
 
+@pytest.mark.long
 def test_a_pairwise_reward_labels_on_ray_as_it_does_here(settings: dict) -> None:  # noqa: F811
     """Its pool is one of actors, which read the prompts and the candidates again."""
     compute = {"shard_size": 4, "score": {"num_cpus": 0.25}}
@@ -77,6 +79,7 @@ def test_short_prompts_are_sampled_again_on_ray_as_they_are_here(settings: dict)
     assert list((other.root / "logs").glob("resample-1-*.log"))
 
 
+@pytest.mark.long
 def test_scoring_starts_while_later_prompts_are_still_sampled(settings: dict) -> None:  # noqa: F811
     engine = {"kind": "fake", "latency_seconds": 0.5}
     compute = {"runner": "ray", "shard_size": 1, "sample": {"num_cpus": 1}, "score": {"num_cpus": 0.5}}
@@ -106,6 +109,7 @@ class DiesOnce(ScoreStage):
         return await super().process(rows)
 
 
+@pytest.mark.long
 def test_a_worker_whose_engine_died_is_replaced_and_no_row_is_lost(config: RunConfig, tmp_path: Path) -> None:  # noqa: F811
     local, _ = run_data(config.model_copy(update={"name": "undisturbed"}))
     plan, workers = from_score(config, flag=str(tmp_path / "died"))
@@ -115,6 +119,7 @@ def test_a_worker_whose_engine_died_is_replaced_and_no_row_is_lost(config: RunCo
     assert tables(plan)["score"] == tables(local)["score"]
 
 
+@pytest.mark.long
 def test_a_worker_that_dies_again_and_again_ends_the_stage(
     config: RunConfig,  # noqa: F811
     tmp_path: Path,
@@ -214,6 +219,7 @@ def test_a_gpu_that_is_not_there_is_refused_before_anything_starts(settings: dic
     assert time.monotonic() - begin < 30
 
 
+@pytest.mark.long
 def test_rows_stop_a_failing_stage(settings: dict) -> None:  # noqa: F811
     reward = {"kind": "rule", "function": "tests.pipeline.conftest:raises"}
     config = RunConfig.model_validate({**settings, "reward": reward, "max_failed_fraction": 0.0})  # noqa: F811
