@@ -135,20 +135,22 @@ def test_pairs_of_episodes_are_trained_selected_again_traced_and_exported(tiny_m
     assert [turn["content"] for turn in pair["chosen"]] == ["", "red", "red"] and pair["tools"] == TOOLS
     assert pair["chosen"][0]["tool_calls"][0]["function"]["name"] == "look" and pair["prompt"] == [ASK]
     assert "assistant: blue" in command("lineage", run.folder, pair["pair_id"])
-    assert "Diagnosis: " in command("diagnose", run.folder)
     again = ("--set=select={kind: top_k, num_accepted: 1}", "--set=pair=none", "--set=train.loss=sft")
     assert "stored" in command("select", run.folder, "--name=best", *again)
     assert json.loads((tmp_path / "best/summary.json").read_text())["selection"]["num_accepted"] == 2
 
 
-def test_a_dataset_card_does_not_credit_the_policy_with_given_responses(tiny_model, tmp_path):
-    rows = [{"question": "Alone?", "response": text, "reward": text == "yes"} for text in ("yes", "no")]
+def test_given_responses_are_diagnosed_and_not_credited_to_the_policy(tiny_model, tmp_path):
+    rows = [
+        {"question": q, "response": text, "reward": text == "yes"} for q in "abcd" for text in ("yes", "no")
+    ]
     settings = {
         key: value
         for key, value in given(tmp_path, tiny_model, rows).items()
         if key not in ("select", "train")
     }
     run = rayflow.run(settings, until="select")
+    assert "Diagnosis: " in command("diagnose", run.folder)
     card = command("publish", run.folder, "me/pairs", "--preferences", "--dry-run")
     assert "| Responses by | the source dataset |" in card and "temperature" not in card
 
