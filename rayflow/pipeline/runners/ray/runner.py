@@ -52,6 +52,13 @@ if TYPE_CHECKING:
 
 ANSWER_S = 30.0
 """How long a cluster that is named by its address may take to answer."""
+_FEWER_POLLS = {
+    "RAY_LOG_MONITOR_MANY_FILES_THRESHOLD": "0",
+    "LOG_NAME_UPDATE_INTERVAL_S": "3600",
+    "REPORTER_UPDATE_INTERVAL_MS": "60000",
+    "RAY_task_events_report_interval_ms": "0",
+}
+"""A private Ray has no dashboard and forwards no logs. Polling for them would interrupt the CPU workers' threads."""
 
 
 class RayRunner:
@@ -85,8 +92,9 @@ class RayRunner:
                 make_private_token()
             _wait_for(self._address)
             has_gpus = any(pool.num_gpus for pool in (self._compute.train, *(stage.pool for stage in stages)))
+            polls = {name: os.environ.get(name, value) for name, value in _FEWER_POLLS.items()}
             try:
-                with environment({} if self._elsewhere or has_gpus else malloc_tunables()):
+                with environment({} if self._elsewhere or has_gpus else malloc_tunables() | polls):
                     context = ray.init(
                         # "local", for with None Ray would join a cluster that someone else runs on this machine.
                         address=self._address,

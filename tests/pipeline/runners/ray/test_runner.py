@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from dataclasses import dataclass
@@ -153,3 +154,25 @@ def test_pools_that_grow_in_one_group_are_told_of() -> None:
     assert _grows_anywhere([free, fixed]) == ""
     pool = PoolOptions(num_workers={"min": 1, "max": 4}, resources={"sampler": 1})
     assert "one node group: sample." in _grows_anywhere([free, SimpleNamespace(name="sample", pool=pool)])
+
+
+@pytest.mark.parametrize(("num_gpus", "task_events"), [(0, "0"), (1, None)])
+def test_a_private_ray_on_cpus_polls_less_unless_the_user_says(monkeypatch, tmp_path, num_gpus, task_events):
+    seen = {}
+
+    def init(**options):
+        seen.update(os.environ)
+        raise RuntimeError
+
+    monkeypatch.setattr("ray.init", init)
+    monkeypatch.setattr("ray.is_initialized", lambda: False)
+    monkeypatch.setattr("rayflow.pipeline.runners.ray.runner.make_private_token", lambda: None)
+    monkeypatch.delenv("RAY_ADDRESS", raising=False)
+    monkeypatch.setenv("REPORTER_UPDATE_INTERVAL_MS", "1000")
+    runner = RayRunner(ComputeOptions(train={"num_gpus": num_gpus}), tmp_path)
+    with pytest.raises(StageError):
+        runner.start([])
+    runner.stop()
+    assert seen.get("RAY_task_events_report_interval_ms") == task_events
+    assert seen["REPORTER_UPDATE_INTERVAL_MS"] == "1000"
+    assert "RAY_task_events_report_interval_ms" not in os.environ
