@@ -21,6 +21,8 @@ from rayflow.pipeline.stages.base import read_rows
 
 def responses(evaluation: Path, model: str) -> Iterator[dict[str, str]]:
     artifacts = open_any(evaluation).artifacts
+    if "policy-sample" not in artifacts:
+        raise SystemExit(f"{evaluation} is no evaluation of a model. Make one with respond.yaml.")
     stages = [artifacts["prompts"], artifacts["policy-sample"]]
     for shard in range(stages[1].manifest().num_shards):
         for row in read_rows(stages, shard, Responses):

@@ -62,12 +62,19 @@ def main() -> None:
     parser.add_argument("--baseline", default="sft")
     parser.add_argument("--seen", help="only the prompts with this value in the column `seen`")
     arguments = parser.parse_args()
+    for path in (arguments.responses, arguments.prompts):
+        if not path.is_file():
+            parser.error(
+                f"{path} does not exist. prepare.py writes the prompts, and collect.py the responses."
+            )
     rows = map(json.loads, arguments.prompts.read_text().splitlines())
     prompts = {row["prompt_id"]: row for row in rows if arguments.seen in (None, row.get("seen"))}
     models: dict[str, dict[str, list[float]]] = defaultdict(dict)
     for row in map(json.loads, gzip.decompress(arguments.responses.read_bytes()).splitlines()):
         if (key := row["prompt_id"]) in prompts:
             models[row["model"]][key] = measured(row["response"], prompts[key])
+    if not models:
+        parser.error(f"no response is to a prompt of {arguments.prompts}. Check that file and --seen.")
     if arguments.baseline not in models:
         parser.error(
             f"'{arguments.baseline}' answered none of these prompts; these models did: {', '.join(models)}"
