@@ -343,6 +343,8 @@ def damaged_files(folder: Place, remembered: bool = True) -> list[str]:
         return []
     except (OSError, ValueError):
         return [CHECKSUMS]
+    # A stored copy of a starting model may list that model's card, which the run replaced with its own.
+    listed.pop("README.md", None)
     with FileDigests(remembered) as digests:
         return [
             name

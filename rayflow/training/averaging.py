@@ -59,12 +59,12 @@ def write_average(start: str, trained: Place, scale: float, output: Place) -> No
 
 
 def write_start(start: str, output: Place) -> None:
-    """Write a copy of the starting model, with checksums like a trained one."""
+    """Write a copy of the starting model, with checksums and without a card, like a trained one."""
     with committed_folder(output) as partial:
         for path in Path(fetched(start)).iterdir():
             is_other_format = path.suffix in (".bin", ".pt", ".pth", ".gguf", ".onnx", ".h5", ".msgpack")
             if path.name == "additional_chat_templates":
                 shutil.copytree(path, partial / path.name)
-            elif path.is_file() and not is_other_format:
+            elif path.is_file() and not is_other_format and path.name != "README.md":
                 shutil.copyfile(path, partial / path.name)
         write_checksums(partial)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -9,8 +10,9 @@ import torch
 from transformers import AutoModelForCausalLM
 
 from rayflow.models.loading import load_model
-from rayflow.models.resolve import damaged_files
-from rayflow.training.averaging import why_not_averaged, write_average
+from rayflow.models.resolve import check_model_folder, damaged_files
+from rayflow.training.averaging import why_not_averaged, write_average, write_start
+from rayflow.training.checkpoints import write_checksums
 from tests.conftest import build_tiny_model
 from tests.training.helpers import write_adapter
 
@@ -51,3 +53,16 @@ def test_the_average_of_a_new_adapter_scales_its_update(tmp_path: Path, tiny_mod
     assert "DoRA" in why_not_averaged(
         tiny_model, Path(write_adapter(tiny_model, tmp_path / "d", kind="dora"))
     )
+
+
+def test_a_copy_of_the_starting_model_loads_with_the_runs_own_card(tmp_path: Path, tiny_model: str) -> None:
+    start, copy = shutil.copytree(tiny_model, tmp_path / "start"), tmp_path / "copy"
+    (start / "README.md").write_text("The publisher's card.")
+    write_start(str(start), copy)
+    assert not (copy / "README.md").exists()
+    shutil.copy(start / "README.md", copy)
+    write_checksums(copy)  # as in stored runs
+    (copy / "README.md").write_text("No better model was found.")
+    check_model_folder(str(copy))
+    (copy / "config.json").write_text("{}")
+    assert damaged_files(copy) == ["config.json"]
