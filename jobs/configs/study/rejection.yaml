@@ -104,18 +104,3 @@ tables:
     rows: [sft-sigmoid_norm, sft-further, rso-sigmoid_norm]
 
 gains: {poorest-rso: poorest-sft, poor-rso: poor-sft, weak-rso: weak-sft, rso-sigmoid_norm: sft-sigmoid_norm}
-
-notes:
-  - >-
-    The paper's order appears with both losses: rejection sampling, then plain samples, then the annotator's pairs. After
-    the adjustment for several comparisons, only rejection sampling over the annotator's pairs is clear.
-  - >-
-    Rejection sampling gains 2 to 3 points of gold win rate over plain samples with the three proxies that order 73% to 86%
-    of the accepted pairs as gold does. With the poorest, at 53%, it shows no gain. The poor and the poorest proxy were
-    added when the other rows' results were known.
-  - >-
-    Rejection sampling also ends further from the SFT policy. Plain samples at gamma 0.3 go further still, and close half of
-    the gap. That row was added when the first seed's results were known.
-  - >-
-    Nearly all responses are cut, since a base model continues a text for all of its 20 tokens. Length therefore explains
-    nothing here. The best policies pile up words of praise, which VADER rewards.

@@ -124,39 +124,7 @@ sweeps:
     values: [0, 0.05, 1.5, 5]               # 1.5 is added because `rayflow diagnose` calls 0.5 too small for this proxy
     source: *own_only
 
-# Notes on the results in jobs/studies/sentiment. The study's report shows them first.
 notes:
-  - >-
-    Three seeds and 96 prompts tell large effects from small ones, and most of the paper's order is small here: of the
-    ten pairs of rows that its columns order, one differs by more than chance (below).
-  - >-
-    What counts most is how many pairs are learned from and how well they are labelled. sft-64 has 766 pairs (82.4%) and
-    1,506 (84.1%), RS-DPO 1,135 (81.4%); rows with 94 to 96 lie between 52% and 71%. Best against worst reaches 76.3%
-    with 24: gold agrees with 92% of them.
-  - >-
-    Rejection sampling at the paper's beta does not beat plain samples of the SFT policy (sigmoid-norm, gold 63.2%
-    against 65.5%; not clearly), though it does in the paper. The column 'gold agrees' says why: the proxy orders 65% of
-    the pairs of plain samples as gold does, and 59% of those of rejection sampling. These are the best of 64 by the
-    proxy, which differ little by the gold reward. With beta 0 and 0.05 gold agrees with 52%, next to chance, and the
-    win rate is 53.6% and 52.1%; with 1.5 and 5, 71% and 69%, and 69.0% and 71.1%.
-  - >-
-    `rayflow diagnose` says so from the stored scores, before anything is trained: at beta 0.5 the effective sample size
-    is 7.1 of 64, which it marks as too few to trust, and it recommends 0.76. Beta has the unit of the reward: 0.5 is
-    right for the paper's ranker, not for any.
-  - >-
-    RAFT and ReST are as good as the losses over 95 pairs, which the paper has above them, but for direct DPO on
-    AnthropicHH.
-  - >-
-    The annotator's own pairs (direct) are labelled best, gold agrees with 86%, and win least: 57.6% with sigmoid-norm,
-    by the proxy 11.5 points less than RAFT. That is the one clear difference; the paper has it so on AnthropicHH, and
-    the other way round on TL;DR. Much of it is length: with sigmoid-norm on plain and on rejection samples responses
-    grow from 24.5 tokens to 34 and 35, which leaves room for more kind words; on the annotator's pairs, drawn at
-    temperature 1 without top-k, they stay at 24.4. At equal length the three have 60.0%, 53.8% and 58.9%.
-  - >-
-    Hinge without the reference goes far from the SFT policy (KL 8.5 and 10.3 nats on samples, where sigmoid-norm has 4.0
-    and 4.5), 88% of its untempered responses are cut there, and its seeds differ much (sft: 57%, 76%, 68%).
-    Sigmoid-norm and hinge-norm are alike. So are values of gamma by win rate; the smaller one is, the further training
-    goes (KL 2.5, 4.0 and 7.0 nats with 5, 0.5 and 0.05).
   - >-
     Gamma is ten times the paper's, for every loss that is normalised by the reference: with a dozen steps of a small
     model the differences of log-ratios are about a tenth as large, and at the paper's 0.05 sigmoid-norm and hinge-norm
@@ -164,12 +132,6 @@ notes:
   - >-
     The direct rows learn from fresh label draws of the annotator that labelled the proxy's training pairs, on the
     prompts of all rows, four pairs to a prompt as in the others.
-  - >-
-    The learning rate was chosen by eye among 3e-5, 6e-5 and 1e-4, on the held-out prompts with seed 1 of sigmoid-norm
-    with the pairs of sft-sample-rank and rso-sample-rank and an earlier proxy: at 3e-5 losses over pairs have hardly
-    moved the policy after a dozen steps, at 1e-4 a third to a half of the untempered responses no longer end by
-    themselves. With this proxy that is so at 6e-5. So was the annotator's temperature: at 0.25 the proxy agreed with
-    58.6% of held-out pairs, below the paper's range.
 
 tables:
   table1:

@@ -6,6 +6,7 @@ python prepare.py WEBNLG_DATASET CHALLENGE_2020 FACTSPOTTER
 from __future__ import annotations
 
 import json
+import random
 import re
 import sys
 from collections import defaultdict
@@ -71,6 +72,19 @@ def preferences(prompt: str, rated: Iterable[tuple[str, float]], margin: float) 
     }
 
 
+def widest_pairs(row: Row) -> Row:
+    """The best text against the worst, and so on inward, for three pairs at most. No text is in two pairs."""
+    order = sorted(range(len(row["scores"])), key=row["scores"].__getitem__)
+    pairs = [pair for pair in map(list, zip(order[::-1], order[:3], strict=False)) if pair in row["pairs"]]
+    kept = [index for pair in pairs for index in pair]
+    columns = {name: [row[name][index] for index in kept] for name in ("responses", "scores")}
+    return row | columns | {"pairs": [[2 * n, 2 * n + 1] for n in range(len(pairs))]}
+
+
+def write(split: str, rows: Iterable[Row]) -> None:
+    Path("data", f"{split}.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+
+
 def lines(path: Path) -> list[str]:
     return path.read_text(encoding="utf-8").split("\n")
 
@@ -104,8 +118,11 @@ def main(webnlg: Path, challenge: Path, factspotter: Path) -> None:
     rows |= dict(rated_2020(challenge, rows)) | dict(rated_2017(factspotter))
     Path("data").mkdir(exist_ok=True)
     for split, ids in json.loads(Path(__file__).with_name("splits.json").read_bytes()).items():
-        text = "".join(json.dumps({"prompt_id": each, **rows[each]}) + "\n" for each in ids.split())
-        Path("data", f"{split}.jsonl").write_text(text)
+        content = [{"prompt_id": each, **rows[each]} for each in ids.split()]
+        write(split, content)
+        if split.startswith("human-"):
+            random.Random(0).shuffle(content)  # so that the first rows have both campaigns
+            write(f"{split}-widest", (row for row in map(widest_pairs, content) if row["pairs"]))
 
 
 if __name__ == "__main__":
