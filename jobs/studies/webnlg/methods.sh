@@ -2,6 +2,7 @@
 # The papers' methods on the same samples, after run.sh: methods.sh [METHOD...]. It resumes.
 set -euo pipefail
 here=$(dirname "$0")
+[ -f methods.yaml ] || { echo "methods.yaml is not here. Run $here/run.sh in this directory first." >&2 && exit 2; }
 export PYTHONPATH=$here/../../..   # for the shuffled reward
 
 # The first method's run has the samples of all, and the SFT model's validation responses.
