@@ -66,7 +66,7 @@ def test_bleu_from_the_mean_counts_is_the_corpus_score(score):
 def test_each_model_answered_each_test_prompt_once():
     rows = list(map(json.loads, gzip.decompress((STUDY / "responses.jsonl.gz").read_bytes()).splitlines()))
     assert len({(row["model"], row["prompt_id"]) for row in rows}) == len(rows)
-    methods = re.findall(r"^\| [^|]+ \| `([a-z-]+)` \| \d", (STUDY / "README.md").read_text(), re.M)
+    methods = re.findall(r"^\| [^|]+ \| `([a-z-]+)` \| (?:\d|none)", (STUDY / "README.md").read_text(), re.M)
     assert Counter(row["model"] for row in rows) == dict.fromkeys(methods, 384) | dict.fromkeys(
         ["sft", "rso-seed-1", "rso-seed-2", "rso-seed-3"], 743
     )
