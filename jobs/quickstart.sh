@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs rayflow and runs the demo job end to end. A second call skips the installation and finished stages.
 # Further arguments go to `rayflow quickstart`, for instance: bash jobs/quickstart.sh --set name=second --set seed=2
+# With --verifier it runs the other demo, which follows instructions.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 build=cpu venv=.venv

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import runpy
 import shutil
 import subprocess
@@ -27,6 +28,7 @@ from rayflow.core.registry import FAMILIES
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import ConfigError, ModelError
 from rayflow.models.resolve import DEMONSTRATION, DEMONSTRATION_ID, check_model_folder
+from rayflow.quickstart import VERIFIER_CONFIG, quickstart_config
 from rayflow.rewards.base import close_reward
 from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.read import read
@@ -133,6 +135,26 @@ def test_the_held_out_prompts_share_no_topic_or_wording_with_the_training_prompt
         assert not texts(train) & texts(held_out)
 
 
+def test_the_held_out_facts_share_no_name_or_value_with_the_training_facts():
+    made = runpy.run_path(str(ROOT / "jobs/prompts/make_facts.py"))
+    for name, rows in made["FILES"].items():
+        assert list(map(json.loads, (ROOT / "jobs/prompts" / name).read_text().splitlines())) == rows
+    train, held_out = made["FILES"].values()
+    texts = " ".join(row["messages"][0]["content"] for row in train)
+    for row in held_out:
+        for value in row["kwargs"][0]["keywords"]:
+            assert value in row["messages"][0]["content"] and not re.search(rf"\b{value}\b", texts)
+
+
+def test_the_first_demo_is_rso_and_the_verifiers_has_its_own_directory(tmp_path):
+    first, other = (quickstart_config([f"runs_dir={tmp_path}"], verifier) for verifier in (False, True))
+    assert (first.name, first.sample.num_candidates, first.select.kind) == ("quickstart", 64, "rejection")
+    assert (other.name, other.reward.kind) == ("quickstart-verifier", "constraints")
+    first.root.mkdir()
+    (first.root / "config.yaml").write_text(load_config(VERIFIER_CONFIG, [f"runs_dir={tmp_path}"]).to_yaml())
+    assert quickstart_config([f"runs_dir={tmp_path}"]).reward.kind == "constraints", "an old run resumes"
+
+
 def test_a_stored_run_of_the_demonstration_goes_on_as_it_was_made(tmp_path: Path, tiny_model: str) -> None:
     """Another version's demonstration may have other settings: the folder's own count."""
     settings = [
@@ -183,7 +205,7 @@ def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(t
     assert done.returncode == 0, done.stdout + done.stderr
     assert "Drift on 16 ordinary prompts" in " ".join(done.stdout.split()) and "\n  After" in done.stdout
     assert "\nServe it: python -m vllm.entrypoints.openai.api_server " in done.stdout
-    assert "Right responses: " in done.stdout
+    assert "Second opinion 'facts', on 8 prompts: Right responses: " in done.stdout
     assert done.stderr == "", "nobody's messages but ours reach the terminal"
     summary = json.loads((tmp_path / "quickstart/summary.json").read_text(encoding="utf-8"))
     assert summary["evaluation"]["num_prompts"] == 8

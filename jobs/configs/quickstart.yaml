@@ -1,4 +1,4 @@
 # The sentiment job under its earlier name, for commands and configurations that name this file.
-# `rayflow quickstart` runs instructions.yaml.
+# `rayflow quickstart` runs facts.yaml.
 extends: sentiment.yaml
 name: quickstart

@@ -1,4 +1,4 @@
-"""Writes the quickstart's prompts: python jobs/prompts/make_instructions.py
+"""Writes the verifier demo's prompts: python jobs/prompts/make_instructions.py
 
 A prompt is a request about a topic, with one constraint: a title or a first word. The held-out prompts share no topic,
 request, first word or wording of a constraint with the training prompts. All texts are model-written; none is IFEval's.

@@ -45,15 +45,22 @@ def quickstart(
     dry_run: DryRun = False,
     only: Only = None,
     until: Until = None,
+    verifier: Annotated[
+        bool,
+        typer.Option(
+            "--verifier",
+            help="Run the other demo: instruction following with a verifier and RAFT, in runs/quickstart-verifier.",
+        ),
+    ] = False,
 ) -> None:
-    """Run the demo end to end on this machine: a small model learns to follow instructions.
+    """Run the demo end to end on this machine: a small model learns from a reward model to keep a text's facts.
 
-    Downloads the model from the Hub (270 MB), and writes to runs/quickstart. Run it again to resume.
+    Downloads both models from the Hub (360 MB), and writes to runs/quickstart. Run it again to resume.
     """
     from rayflow import job
     from rayflow.quickstart import quickstart_config
 
-    config = quickstart_config(set_ or ())
+    config = quickstart_config(set_ or (), verifier)
     job.run(config, console, force_stage or (), dry_run, only, until)
 
 

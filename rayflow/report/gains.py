@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -121,7 +121,12 @@ def gains_section(plan: Plan, needs: RewardNeeds, pairs: Sequence[Pair]) -> Gain
     tasks = tuple(_gain(config, task, rows, needs.verifier) for task, rows in sorted(by_task.items()) if task)
     if not needs.verifier:
         return GainsSection(None, tasks, reasons)
-    return GainsSection(_gain(config, "", pairs, True), tasks, reasons, *_example(pairs, needs.guards))
+    return replace(checked_gains(config, pairs, needs.guards), tasks=tasks, reasons=reasons)
+
+
+def checked_gains(config: RunConfig, pairs: Sequence[Pair], guards: Guards | None) -> GainsSection:
+    """The total and the example, by rewards that mean right or wrong."""
+    return GainsSection(_gain(config, "", pairs, True), (), {}, *_example(pairs, guards))
 
 
 def _rows(scores: Artifact) -> Iterator[Any]:
@@ -145,7 +150,7 @@ def _gain(config: RunConfig, task: str, pairs: Sequence[Pair], verifier: bool) -
 
 def _example(pairs: Sequence[Pair], guards: Guards | None) -> tuple[Sample | None, float]:
     """Among the responses that turned right and are on topic the one of median length, and how common they are."""
-    topic = Guards(min_words=None, topic_column=guards.topic_column if guards else None)
+    topic = Guards(min_words=None, max_copied=None, topic_column=guards.topic_column if guards else None)
     changed, total = [], 0
     for policy, baseline in pairs:
         size = min(len(policy.responses), len(baseline.responses))

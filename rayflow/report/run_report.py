@@ -318,15 +318,16 @@ def _result(data: ReportData, benchmarks: str) -> str:
 def typical_sample(data: ReportData) -> str:
     """Of the held-out prompts that the page shows, the one whose reward changes most nearly by the mean change.
 
-    With a verifier it is a response that turned right, and how common that is.
+    With a binary second opinion or a verifier it is a response that turned right, and how common that is.
 
     Returns:
         The prompt, with a response before and after training; "" without any.
     """
     if data.verdict is not None and data.verdict.learning_rate is None:
         return ""
-    if data.gains is not None and data.gains.example is not None:
-        return _sample_text(example_heading(data.gains), data.gains.example)
+    for gains in (data.verdict and data.verdict.checked, data.gains):
+        if gains is not None and gains.example is not None:
+            return _sample_text(example_heading(gains), gains.example)
     if data.samples is None or data.evaluation is None or not data.samples.samples:
         return ""
     mean = data.evaluation.policy_reward - data.evaluation.baseline_reward

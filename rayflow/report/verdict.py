@@ -24,6 +24,7 @@ from rayflow.pipeline.stages.search import candidates_of
 from rayflow.report import plane
 from rayflow.report.benchmarks import BenchmarkSection, benchmarks_summary
 from rayflow.report.charts import Figure, Frame, percents
+from rayflow.report.gains import GainsSection, checked_gains
 from rayflow.report.page import Card, share_card, title_of
 from rayflow.training.options import LimitOptions
 from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT, Candidate, rate_text, winner
@@ -85,6 +86,7 @@ class VerdictSection:
         fallen: benchmarks with a significant drop.
         candidates: of the search, the starting model first; empty without one.
         learning_rate, scale: of the run's model; None and 0 where it is the starting model.
+        checked: what turned right by the first second opinion; None unless that is binary.
     """
 
     training: Opinion | None
@@ -96,6 +98,7 @@ class VerdictSection:
     candidates: tuple[Candidate, ...]
     learning_rate: float | None
     scale: float
+    checked: GainsSection | None = None
 
     @property
     def deciding(self) -> Opinion | None:
@@ -135,9 +138,15 @@ def verdict_section(
     results = {
         name: each["difference"] for name, each in (benchmarks_summary(benchmarks) or {}).items() if each
     }
+    second, checked = tuple(_opinion(plan, name, reward) for name, reward in named), None
+    if second and second[0].is_binary:
+        stage = plan.stages[f"verdict-{second[0].name}"]
+        assert isinstance(stage, EvaluateStage)
+        checked = checked_gains(config, answered_rows(stage, plan.artifacts), plan.method.reward_needs.guards)
     return VerdictSection(
         training=_opinion(plan, "", config.reward) if is_compared and config.reward else None,
-        second=tuple(_opinion(plan, name, reward) for name, reward in named),
+        second=second,
+        checked=checked,
         drift=drift,
         limits=limits,
         broken=broken_limits(limits, pairs if config.evaluate.baseline == "sft" else (), drift, rewards),

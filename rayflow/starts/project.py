@@ -34,7 +34,10 @@ _VERIFIERS = ("math", "code", "exact", "choice", "json_schema")
 _LONG = ("math", "code", "chain", "by_task")
 """Starts whose right responses have steps or a program."""
 _RAFT = "{kind: sft}                # rejection sampling fine-tuning (RAFT) on the right responses; or dpo"
-_DPO = "{kind: dpo, gamma: 0.1}    # gamma is TRL's beta"
+_DPO = (
+    "{kind: weighted_sum, parts: [{loss: {kind: dpo, gamma: 0.3}}, {loss: chosen_likelihood}]}"
+    "    # DPO with an NLL term; gamma is TRL's beta"
+)
 _HEADING = f"""\
 # yaml-language-server: $schema={SCHEMA}
 # Edit this file. Then, in this directory:

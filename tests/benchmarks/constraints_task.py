@@ -1,4 +1,4 @@
-"""The task of `online` and `methods`: the quickstart's with more prompts, and the held-out accuracy of saved models."""
+"""The task of `online` and `methods`: the verifier demo's with more prompts, and saved models' held-out accuracy."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ import psutil
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """What to run."""
-    parser.add_argument("--config", default="jobs/configs/instructions.yaml")
+    parser.add_argument("--config", default="jobs/configs/facts.yaml")
     parser.add_argument("--set", action="append", default=[], metavar="a.b=value")
 
 
@@ -37,8 +37,7 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     return {
         "seconds": round(seconds, 1),
         "peak_memory_gib": round(peak / 2**30, 2),
-        "evaluation": summary["evaluation"],
-        "gains": summary["gains"],
+        **{key: summary[key] for key in ("second_opinions", "evaluation", "gains", "collapse", "drift")},
     }
 
 

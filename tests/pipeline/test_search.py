@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -22,6 +23,7 @@ from rayflow.config import RunConfig
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.search import SearchStage
+from rayflow.report.run_report import collect, typical_sample
 from rayflow.tools.verify import verify
 from rayflow.training.dataset import GroupFile
 from tests.pipeline.helpers import tables
@@ -40,6 +42,10 @@ def no_letters(prompt: str, response: str) -> float:
 
 def noise(prompt: str, response: str) -> float:
     return zlib.crc32((prompt + response).encode(errors="replace")) / 2**32
+
+
+def mostly_letters(prompt: str, response: str) -> float:
+    return float(letters(prompt, response) > 0.5)
 
 
 def reward(name: str) -> dict:
@@ -101,6 +107,26 @@ def test_drift_is_the_kl_that_transformers_gives_and_a_second_opinion_overrules(
     page = (plan.config.root / "report.html").read_text()
     order = ("No better model was found", "Second opinion", "Training reward", "They disagree", "Drift on 16")
     assert sorted(order, key=page.index) == list(order) and summary["method_name"] == "RAFT"
+
+
+def test_the_printed_pair_is_one_that_turned_right_by_a_binary_second_opinion(tmp_path, tiny_model) -> None:
+    settings = settings_of(tmp_path, tiny_model, learning_rate=1e-2)
+    settings["evaluate"] |= {"rewards": {"check": reward("mostly_letters")}, "drift": None}
+    for part in settings["prompts"].values():  # prompts without content words, so no response is off topic
+        path = Path(part["path"])
+        path.write_text(
+            re.sub(
+                r"story (\d+)",
+                lambda each: f"{int(each[1]):b}".translate({48: ".", 49: "!"}),
+                path.read_text(),
+            )
+        )
+    plan, summary = run(settings)
+    data = collect(plan)
+    example, check = data.verdict.checked.example, summary["second_opinions"]["check"]
+    assert data.verdict.checked.total.policy_right == pytest.approx(check["policy_reward"])
+    assert letters("", example.baseline_response) <= 0.5 < letters("", example.policy_response)
+    assert "were wrong and are now right" in typical_sample(data)
 
 
 def test_a_model_without_a_template_reads_plain_text_and_long_prompts_are_dropped(

@@ -1,4 +1,4 @@
-# The quickstart's task, with validation prompts and twice its test prompts. See README.md.
+# The verifier demo's task, with validation prompts and twice its test prompts. See README.md.
 extends: jobs/configs/instructions.yaml
 name: instructions
 prompts:

@@ -40,7 +40,7 @@ def facts(part: int, num_prompts: int, num_kinds: int) -> Rows:
 
 
 def instructions(first: int, last: int) -> Rows:
-    """The quickstart's held-out topics from `first` to `last`, each with three requests."""
+    """The verifier demo's held-out topics from `first` to `last`, each with three requests."""
     module = runpy.run_path(str(Path(__file__).parents[2] / "prompts" / "make_instructions.py"))
     topics = " ".join(module["HELD_OUT"].topics.split()).split(", ")[first:last]
     rows: Rows = module["rows"](

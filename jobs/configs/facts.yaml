@@ -1,0 +1,60 @@
+# RSO on a laptop: a 135M-parameter model learns to shorten a text without losing a fact.
+# A reward model trains it, and an independent check evaluates it. For a cluster, change `compute` and the models.
+name: quickstart
+seed: 1
+
+# The policy: it samples, and it is trained. A Hub id or a local directory.
+model: HuggingFaceTB/SmolLM2-135M-Instruct
+
+prompts:
+  train: {path: jobs/prompts/facts-train.jsonl}
+  evaluation: {path: jobs/prompts/facts-eval.jsonl}    # other names, towns and values, and four more kinds of place
+
+# Rewards do not see this message. With the instruction in the prompt, the reward model prefers responses that repeat it.
+chat: {system: "You are an assistant for text re-writing. Rewrite the input text as one or two concise sentences that preserve all its facts."}
+
+sample:
+  num_candidates: 64
+  temperature: 0.8
+  top_k: 40
+  max_tokens: 48
+  engine: {kind: vllm, dtype: float32, max_model_len: 256}
+
+# The reward model rates how relevant a passage is to a query. It likes copies of the prompt and invented details, so
+# guards and a length penalty come with it.
+reward:
+  kind: ensemble
+  members:
+    - reward:
+        kind: classifier
+        model: cross-encoder/ms-marco-MiniLM-L6-v2
+        missing_eos_penalty: 5
+        guards: {max_copied: 0.5, max_repetition: 0.03, min_words: 6, penalty: 2}
+    - {name: words, weight: -0.1, reward: {kind: function, function: "rayflow.rewards.length:num_words", in_process: true}}
+
+# Statistical rejection sampling. Accepted responses are all good, so only those with a clear reward gap are paired.
+select: {kind: rejection, beta: 0.7, num_accepted: 14}
+pair: {kind: gap, eta: 0.73}    # rewards that differ by about 1 or more
+reference: {source: sampler, precision: float32}
+
+train:
+  # DPO with an NLL term; gamma is TRL's beta. With a weight of 1, the model began to repeat itself or copy the prompt.
+  loss: {kind: weighted_sum, parts: [{loss: {kind: dpo, gamma: 0.3}}, {loss: chosen_likelihood, weight: 4}]}
+  batch_size: 2             # prompts per optimizer step
+  learning_rate: 3.0e-5     # `auto` would search, which takes several trainings
+  precision: float32
+  checkpoint_every_steps: 0
+
+evaluate:
+  temperature: 0    # greedy
+  # A second opinion, which never trains: does the response have the name, the town and both other values?
+  rewards: {facts: {kind: constraints}}
+
+# Workers and their resources. On a cluster, set address, num_workers and num_gpus.
+compute:
+  resident_workers: false    # `true` saves their startup, and needs more memory
+  shard_size: 8
+  sample: {num_workers: 1, num_cpus: 1, in_flight: 6}
+  score: {num_workers: 1, num_cpus: 0.25}
+  transform: {num_cpus: 0.25}
+  train: {num_workers: 1, num_cpus: 1}
