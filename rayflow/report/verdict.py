@@ -141,7 +141,7 @@ def verdict_section(
     second, checked = tuple(_opinion(plan, name, reward) for name, reward in named), None
     if second and second[0].is_binary:
         stage = plan.stages[f"verdict-{second[0].name}"]
-        assert isinstance(stage, EvaluateStage)
+        assert isinstance(stage, EvaluateStage) and plan.method is not None
         checked = checked_gains(config, answered_rows(stage, plan.artifacts), plan.method.reward_needs.guards)
     return VerdictSection(
         training=_opinion(plan, "", config.reward) if is_compared and config.reward else None,
