@@ -8,7 +8,7 @@ from typing import Annotated, Literal, get_args
 
 import typer
 
-from rayflow.cli.options import START, DryRun, Force, Only, Overrides, Until, console
+from rayflow.cli.options import START, DryRun, Flag, Force, Only, Overrides, Until, console
 from rayflow.core.formatting import verbatim
 
 Start = Literal[
@@ -47,7 +47,7 @@ def quickstart(
     until: Until = None,
     verifier: Annotated[
         bool,
-        typer.Option(
+        Flag(
             "--verifier",
             help="Run the other demo: instruction following with a verifier and RAFT, in runs/quickstart-verifier.",
         ),
