@@ -16,7 +16,6 @@ NAMES = (
     "job",
     "rounds",
     "online",
-    "methods",
     "sample",
     "lora",
     "score",

@@ -1,112 +1,154 @@
-"""rayflow beside online RL: held-out accuracy against wall-clock time and against generated tokens.
+"""rayflow's losses beside online RL: accuracy on held-out prompts, drift, seconds and generated tokens.
 
-rayflow in one pass, rayflow in rounds and TRL's GRPOTrainer train the same model on the same prompts and reward. Each
-side tries three learning rates for the same time, startup included. The best on the validation prompts is reported on
-the test prompts.
+Three rounds of each loss and TRL's GRPOTrainer train the same model on the same prompts and reward. Each side doubles
+or halves its learning rate with the first seed, until the best on the validation prompts is not at the edge. That
+rate is repeated with the other seeds, and reported on the test prompts.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
-import shlex
 import subprocess
 import sys
 import time
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.benchmarks import constraints_task as task
+from jobs.studies.online import make_prompts
+from rayflow.config import RunConfig, load_config
 from tests.benchmarks.online_drawing import drawing
+from tests.benchmarks.online_evaluator import Evaluator, accuracy, evaluator, style
 
-LEARNING_RATES = {"one pass": (3e-5, 1e-4, 3e-4), "rounds": (3e-5, 1e-4, 3e-4), "grpo": (1e-5, 3e-5, 1e-4)}
-PROMPTS_PER_ROUND = 16
-_FASTEST_ROUND_S = 15
-_LEAST_SECONDS = 90
-Point = dict[str, Any]
+CONFIG = Path(make_prompts.__file__).with_name("online.yaml")
+MAX_DRIFT = 0.05
+MAX_RATES = 5
+_PLUGINS = "jobs.studies.online.plugins"
+_AGAIN = "shortfall: resample, max_resamples: 1"
+_MIXED = [f"select={{kind: '{_PLUGINS}:Mixed', num_accepted: 1, {_AGAIN}}}", "pair=none"]
+# Each side's first learning rate, and its changes to the study's configuration.
+SIDES: dict[str, tuple[float, list[str]]] = {
+    "raft": (
+        4e-5,
+        ["train.loss=sft", f"select={{kind: top_k, num_accepted: 2, min_reward: 1, {_AGAIN}}}", "pair=none"],
+    ),
+    "topr": (4e-5, [f"train.loss={_PLUGINS}:PairedTopr"]),
+    "topr-groups": (4e-5, [f"train.loss={_PLUGINS}:Topr", *_MIXED]),
+    "hinge-norm": (2e-5, ["train.loss={kind: hinge_norm, gamma: 0.5}"]),
+    "oapl": (2e-5, [f"train.loss={_PLUGINS}:Oapl", *_MIXED]),
+    "grpo": (4e-5, []),
+}
+Trial = dict[str, Any]
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """The time of each run, and which runs."""
-    task.add_arguments(parser, "runs/online")
-    parser.add_argument("--seconds", type=float, default=240, help="of each run")
-    parser.add_argument("--sides", nargs="+", choices=LEARNING_RATES, default=list(LEARNING_RATES))
-    parser.add_argument("--one-pass-prompts", type=int, default=144, help="as many as fit into --seconds")
-    parser.add_argument("--grpo", default="", help="options of online_grpo.py, as one string")
+    """Which runs."""
+    parser.add_argument(
+        "--output", type=Path, default=Path("runs/online"), help="finished runs in it are kept"
+    )
+    parser.add_argument("--sides", nargs="+", choices=SIDES, default=list(SIDES))
+    parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2, 3], help="the first is the search's")
+    parser.add_argument("--grpo-steps", type=int, default=48, help="of two prompts with eight responses each")
+    parser.add_argument("--set", action="append", default=[], metavar="a.b=value", help="such as model=...")
 
 
 def run(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Train every side at every learning rate, then evaluate the checkpoints and draw curves.svg."""
-    if arguments.seconds < _LEAST_SECONDS:
-        raise SystemExit(f"--seconds must be at least {_LEAST_SECONDS}, because it includes startup.")
-    output = arguments.output.resolve()
-    config, held_out = task.prepare(output, arguments)
-    runs = {
-        side: {rate: _points(side, rate, output, arguments) for rate in LEARNING_RATES[side]}
-        for side in arguments.sides
-    }
-    with task.evaluator(config, held_out) as evaluator:
-        before = evaluator.accuracy(config.model, "test", output)
-        sides = {side: _best(evaluator, by_rate) for side, by_rate in runs.items()}
-    curves = {side: found["seconds_tokens_accuracy"] for side, found in sides.items()}
-    (output / "curves.svg").write_text(drawing(before, curves), encoding="utf-8")
-    return {"test_prompts": len(held_out["test"]), "before": before, **sides}
+    """Search, repeat and test for every side; then draw curves.svg."""
+    with evaluator(*prepare(arguments)) as measuring:
+        study = Study(arguments, measuring)
+        sides = {side: study.side(side) for side in arguments.sides}
+        before = {split: accuracy(study.before(split)) for split in ("validation", "test")}
+    found = {"before": before, "sides": sides}
+    (arguments.output / "curves.svg").write_text(drawing(found, MAX_DRIFT), encoding="utf-8")
+    return found
 
 
-def _best(evaluator: task.Evaluator, by_rate: dict[float, list[Point]]) -> dict[str, Any]:
-    def accuracy(point: Point, split: str) -> float:
-        return evaluator.accuracy(point["model"], split, Path(point["model"]))
-
-    search = {rate: accuracy(points[-1], "validation") for rate, points in by_rate.items()}
-    best = max(search, key=search.__getitem__)
-    curve = [(round(each["seconds"]), each["tokens"], accuracy(each, "test")) for each in by_rate[best]]
-    return {"validation": search, "learning_rate": best, "seconds_tokens_accuracy": curve}
+def prepare(arguments: argparse.Namespace) -> tuple[RunConfig, Path]:
+    """Write the prompts. Returns the configuration that all sides share, and their directory."""
+    make_prompts.write(arguments.output)
+    return load_config(CONFIG, [*_shared(arguments), "sample.engine.kv_cache_gib=0.5"]), arguments.output
 
 
-def _points(side: str, rate: float, output: Path, arguments: argparse.Namespace) -> list[Point]:
-    """The checkpoints of one run, each with its `model`, `seconds` and `tokens`."""
-    directory = output / f"{side.replace(' ', '-')}-{rate:.0e}"
-    stored = directory / "points.json"
-    if stored.exists():
-        return json.loads(stored.read_text())
-    if directory.exists():
-        raise SystemExit(f"{directory} is unfinished, and a resumed run cannot be timed: delete it.")
-    if side == "grpo":
-        options = {"begin": time.time(), "seconds": arguments.seconds, "learning-rate": rate}
-        flags = [f"--{name}={value}" for name, value in options.items()] + shlex.split(arguments.grpo)
-        command = [sys.executable, "-m", "tests.benchmarks.online_grpo", output / "run.yaml", directory]
-        subprocess.run([*command, *flags], stdout=sys.stderr, check=True)
-    else:
-        stored.write_text(json.dumps(_rayflow(side, rate, directory, arguments)))
-    return json.loads(stored.read_text())
+def _shared(arguments: argparse.Namespace) -> list[str]:
+    """Evaluation is left to the evaluator, so that it is in no side's time."""
+    prompts = [f"prompts.train.path={arguments.output / 'train.jsonl'}", "prompts.evaluation=null"]
+    return [f"runs_dir={arguments.output}", *prompts, *arguments.set]
 
 
-def _rayflow(side: str, rate: float, directory: Path, arguments: argparse.Namespace) -> list[Point]:
-    settings = [f"name={directory.name}", f"train.learning_rate={rate:f}"]
-    if side == "rounds":
-        settings += [
-            f"rounds.num={int(arguments.seconds / _FASTEST_ROUND_S)}",
-            f"rounds.prompts_per_round={PROMPTS_PER_ROUND}",
-        ]
-        settings += ["train.lr_scheduler=constant", "train.warmup_fraction=0"]
-    else:
-        settings += [f"prompts.train.limit={arguments.one_pass_prompts}"]
-    begin = time.time()
-    with subprocess.Popen(task.command(directory.parent, settings), stdout=sys.stderr) as process:
-        try:
-            if process.wait(arguments.seconds if side == "rounds" else None):
-                raise SystemExit(f"{directory.name} failed with exit code {process.returncode}")
-        except subprocess.TimeoutExpired:
-            process.terminate()
-    return _trained(directory, begin)
+def next_rate(trials: dict[float, Trial], max_drift: float) -> float | None:
+    """Half the lowest rate or twice the highest, while the best within the drift limit is at that edge."""
+    best = best_rate(trials, max_drift)
+    if len(trials) >= MAX_RATES:
+        return None
+    return 2 * best if best == max(trials) else min(trials) / 2 if best in (None, min(trials)) else None
 
 
-def _trained(directory: Path, begin: float) -> list[Point]:
-    import rayflow
+def best_rate(trials: dict[float, Trial], max_drift: float) -> float | None:
+    """The lower rate wins a tie."""
+    eligible = sorted(rate for rate, trial in trials.items() if trial["drift"] <= max_drift)
+    return max(eligible, key=lambda rate: trials[rate]["validation"], default=None)
 
-    points, tokens = [], 0
-    for manifest in sorted(directory.glob("**/*-train/manifest.json"), key=lambda path: path.stat().st_mtime):
-        tokens += sum(rayflow.open(manifest.parents[1]).candidates(["num_tokens"])["num_tokens"].to_pylist())
-        seconds = manifest.stat().st_mtime - begin
-        points.append({"model": str(manifest.with_name("model")), "seconds": seconds, "tokens": tokens})
-    return points
+
+@dataclass
+class Study:
+    """The runs in one output directory."""
+
+    arguments: argparse.Namespace
+    evaluator: Evaluator
+
+    def before(self, split: str) -> list[dict[str, Any]]:
+        """The starting model's responses."""
+        return self.evaluator.rows(
+            load_config(CONFIG, self.arguments.set).model, split, self.arguments.output
+        )
+
+    def side(self, side: str) -> dict[str, Any]:
+        """The search, and every seed at its best rate."""
+        seeds, trials = self.arguments.seeds, dict[float, Trial]()
+        rate: float | None = SIDES[side][0]
+        while rate:
+            trials[rate] = self.trial(side, rate, seeds[0])
+            # GRPO also goes on beyond the limit, to show what the limit costs it.
+            beyond = next_rate(trials, float("inf")) if side == "grpo" else None
+            rate = next_rate(trials, MAX_DRIFT) or beyond
+        best = best_rate(trials, MAX_DRIFT)
+        tested = [self.trial(side, best, seed, test=True) for seed in seeds] if best else []
+        return {"search": [trials[each] for each in sorted(trials)], "seeds": tested}
+
+    def trial(self, side: str, rate: float, seed: int, test: bool = False) -> Trial:
+        """One run with its measurements."""
+        directory = self.arguments.output / f"{side}-{rate:.1e}-{seed}"
+        stored = directory / "trial.json"
+        if not stored.exists():
+            if directory.exists():
+                raise SystemExit(f"{directory} is unfinished, and a resumed run cannot be timed: delete it.")
+            stored.write_text(json.dumps(self._train(side, rate, seed, directory)))
+        found = json.loads(stored.read_text())
+        model = str(directory / found["model"])
+        if "drift" not in found:
+            found["drift"] = self.evaluator.drift(model)
+            stored.write_text(json.dumps(found))
+        del found["model"]
+        if not test:
+            return found | {"validation": accuracy(self.evaluator.rows(model, "validation", directory))}
+        rows, kinds = self.evaluator.rows(model, "test", directory), list(make_prompts.KINDS)
+        by_kind = {kind: accuracy(rows[index :: len(kinds)]) for index, kind in enumerate(kinds)}
+        return found | {"test": accuracy(rows), "kinds": by_kind} | style(rows, self.before("test"))
+
+    def _train(self, side: str, rate: float, seed: int, directory: Path) -> Trial:
+        import rayflow
+
+        own = [f"name={directory.name}", f"seed={seed}", f"train.learning_rate={rate:f}", *SIDES[side][1]]
+        settings = [f"--set={each}" for each in (*own, *_shared(self.arguments))]
+        grpo = ["tests.benchmarks.online_grpo", f"--steps={self.arguments.grpo_steps}"]
+        command = [sys.executable, "-m", *(grpo if side == "grpo" else ["rayflow", "run"]), str(CONFIG)]
+        begin = time.monotonic()
+        subprocess.run([*command, *settings], stdout=sys.stderr, check=True)
+        found = {"learning_rate": rate, "seed": seed, "seconds": round(time.monotonic() - begin)}
+        if side == "grpo":
+            return found | {"model": "model", "tokens": int((directory / "tokens.txt").read_text())}
+        models = sorted(directory.glob("**/*-train/model"))
+        sampled = (rayflow.open(each.parents[1]).candidates(["num_tokens"]) for each in models)
+        tokens = sum(sum(each["num_tokens"].to_pylist()) for each in sampled)
+        return found | {"model": str(models[-1].relative_to(directory)), "tokens": tokens}

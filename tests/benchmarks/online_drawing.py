@@ -1,48 +1,49 @@
-"""The picture of `online`: each side's accuracy against seconds, and against generated tokens."""
+"""The picture of `online`: each side's accuracy against its drift, with a point for each learning rate."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+import math
+from collections.abc import Iterator
+from typing import Any
 
-Curves = Mapping[str, Sequence[Sequence[float]]]
-"""By side, the (seconds, tokens, accuracy) of its checkpoints."""
-
-_SIDES = {
-    "one pass": ("rayflow, one pass", "#1b8a5a"),
-    "rounds": ("rayflow, rounds", "#d9620f"),
-    "grpo": ("TRL's GRPO", "#2a6fbb"),
-}
-_WIDTH, _HEIGHT, _TOP, _MARGIN = 320, 200, 44, 56
+_COLORS = ("#d9620f", "#1b8a5a", "#8a9a1b", "#9c4dcc", "#c2185b", "#2a6fbb", "#555555")
+_WIDTH, _HEIGHT, _TOP, _LEFT = 480, 260, 40, 50
+_DRIFTS = (0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1)
+_MAX_ACCURACY = 0.8
 
 
-def drawing(before: float, curves: Curves) -> str:
-    """An SVG with two panels. `before` is the untrained model's accuracy."""
-    legend = "".join(f'<tspan dx="16" fill="{_SIDES[s][1]}">● {_SIDES[s][0]}</tspan>' for s in curves)
-    parts = [
-        '<rect width="100%" height="100%" fill="#fff"/>',
-        f'<text x="12" y="22" font-size="14">Right responses to held-out prompts{legend}</text>',
-        *_panel(0, "seconds, startup included", 1, before, curves),
-        *_panel(1, "thousands of generated tokens", 1000, before, curves),
-    ]
-    size = f'width="{2 * (_WIDTH + _MARGIN) + 20}" height="{_TOP + _HEIGHT + 46}"'
-    body = "\n".join(parts)
+def drawing(found: dict[str, Any], max_drift: float) -> str:
+    """An SVG of the benchmark's result."""
+    size = f'width="{_LEFT + _WIDTH + 140}" height="{_TOP + _HEIGHT + 46}"'
+    body = "\n".join(_parts(found, max_drift))
     return f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="12">\n{body}\n</svg>\n'
 
 
-def _panel(column: int, label: str, unit: int, before: float, curves: Curves) -> Iterator[str]:
-    left, bottom = _MARGIN + column * (_WIDTH + _MARGIN), _TOP + _HEIGHT
-    most = max(point[column] for curve in curves.values() for point in curve)
-    step = next(n * 10**e for e in range(12) for n in (1, 2, 5) if n * 10**e * unit * 7 >= most)
-    for percent in range(0, 101, 25):
-        y = bottom - _HEIGHT * percent // 100
-        yield f'<path d="M{left} {y}h{_WIDTH}" stroke="#ddd"/>'
-        yield f'<text x="{left - 6}" y="{y + 4}" text-anchor="end">{percent}%</text>'
-    for tick in range(0, int(most / unit) + 1, step):
-        yield f'<text x="{left + _WIDTH * tick * unit / most:.0f}" y="{bottom + 16}" text-anchor="middle">{tick}</text>'
-    yield f'<text x="{left + _WIDTH // 2}" y="{bottom + 36}" text-anchor="middle">{label}</text>'
-    for side, curve in curves.items():
-        places = [(left + _WIDTH * point[column] / most, bottom - _HEIGHT * point[2]) for point in curve]
-        line, color = " ".join(f"{x:.1f},{y:.1f}" for x, y in places), _SIDES[side][1]
-        if len(places) > 1:
-            yield f'<polyline points="{left},{bottom - _HEIGHT * before:.1f} {line}" fill="none" stroke="{color}"/>'
-        yield from (f'<circle cx="{x:.1f}" cy="{y:.1f}" r="4" fill="{color}"/>' for x, y in places)
+def _x(drift: float) -> int:
+    low, high = _DRIFTS[0], _DRIFTS[-1]
+    return _LEFT + round(_WIDTH * math.log(min(high, max(low, drift)) / low, high / low))
+
+
+def _y(accuracy: float) -> int:
+    return _TOP + round(_HEIGHT * (1 - accuracy / _MAX_ACCURACY))
+
+
+def _parts(found: dict[str, Any], max_drift: float) -> Iterator[str]:
+    bottom, dashed = _TOP + _HEIGHT, 'stroke="#888" stroke-dasharray="4"'
+    yield '<rect width="100%" height="100%" fill="#fff"/>'
+    yield '<text x="12" y="22" font-size="14">Right responses to the validation prompts, for each learning rate</text>'
+    for percent in range(0, round(100 * _MAX_ACCURACY) + 1, 20):
+        yield f'<path d="M{_LEFT} {_y(percent / 100)}h{_WIDTH}" stroke="#ddd"/>'
+        yield f'<text x="{_LEFT - 6}" y="{_y(percent / 100) + 4}" text-anchor="end">{percent}%</text>'
+    for drift in _DRIFTS:
+        yield f'<text x="{_x(drift)}" y="{bottom + 16}" text-anchor="middle">{drift}</text>'
+    yield f'<text x="{_LEFT + _WIDTH // 2}" y="{bottom + 36}" text-anchor="middle">drift, in nats per token</text>'
+    before, limit = _y(found["before"]["validation"]), _x(max_drift)
+    yield f'<path d="M{_LEFT} {before}h{_WIDTH}M{limit} {_TOP}V{bottom}" {dashed}/>'
+    yield f'<text x="{_LEFT + 4}" y="{before + 14}">before</text><text x="{limit + 4}" y="{_TOP + 14}">limit</text>'
+    for index, (side, result) in enumerate(found["sides"].items()):
+        places = [(_x(each["drift"]), _y(each["validation"])) for each in result["search"]]
+        line, color = " ".join(f"{x},{y}" for x, y in places), _COLORS[index]
+        yield f'<polyline points="{line}" fill="none" stroke="{color}"/>'
+        yield from (f'<circle cx="{x}" cy="{y}" r="4" fill="{color}"/>' for x, y in places)
+        yield f'<text x="{_LEFT + _WIDTH + 16}" y="{_TOP + 14 + 18 * index}" fill="{color}">● {side}</text>'

@@ -1,11 +1,10 @@
-"""The other side of `online`: TRL's GRPOTrainer in a process of its own, which saves the policy at intervals."""
+"""The other side of `online`: TRL's GRPOTrainer in a process of its own."""
 
 from __future__ import annotations
 
 import argparse
 import json
 import os
-import time
 from pathlib import Path
 from typing import Any
 
@@ -15,12 +14,12 @@ from rayflow.config import RunConfig, load_config
 from rayflow.core.options import build
 from rayflow.models.vllm.settings import cpu_arguments, prepare_environment
 from rayflow.rewards.base import scored
-from rayflow.runtime.hardware import computed_in, keep_freed_memory, torch_dtype
+from rayflow.runtime.hardware import keep_freed_memory
 from rayflow.runtime.hidden_packages import hide_broken_packages
 from rayflow.sources.read import read_row
 
-SAMPLERS = ("vllm", "generate")
-NUM_CHECKPOINTS = 6
+NUM_GENERATIONS, PROMPTS_PER_STEP = 8, 2
+_KV_CACHE_GIB = 0.25  # holds a step's sixteen sequences
 
 
 def reward_function(config: RunConfig, tokenizer: Any, generated: list[int]) -> Any:
@@ -39,7 +38,7 @@ def reward_function(config: RunConfig, tokenizer: Any, generated: list[int]) -> 
     return constraints
 
 
-def colocate_on_cpu() -> None:
+def colocate_on_cpu(dtype: str) -> None:
     """Make TRL's colocated vLLM work on a CPU, where it fails at the first weight sync.
 
     vLLM packs each weight for oneDNN and drops the original. Here it keeps that, and packs again after each sync.
@@ -60,7 +59,8 @@ def colocate_on_cpu() -> None:
             pack(layer, remove_weight=False)
 
     def on_cpu(**arguments: Any) -> Any:
-        own = cpu_arguments(None) | {"enforce_eager": True, "distributed_executor_backend": "uni"}
+        own = cpu_arguments(_KV_CACHE_GIB) | {"kv_cache_memory_bytes": int(_KV_CACHE_GIB * 2**30)}
+        own |= {"enforce_eager": True, "distributed_executor_backend": "uni", "dtype": dtype}
         return plain(**arguments | own)
 
     os.environ |= {"VLLM_ENABLE_V1_MULTIPROCESSING": "0", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}
@@ -68,52 +68,38 @@ def colocate_on_cpu() -> None:
     utils.dispatch_cpu_unquantized_gemm = pack_and_keep
 
 
-def train(arguments: argparse.Namespace) -> list[dict[str, Any]]:
-    """Train until the time is up; returns each checkpoint with its seconds and generated tokens."""
+def train(config: RunConfig, num_steps: int) -> None:
+    """Train on the prompts of the configuration's rounds. The run directory gets `model` and `tokens.txt`."""
     hide_broken_packages()
     keep_freed_memory()  # as rayflow's workers do
     prepare_environment()
     import torch
     from datasets import Dataset
-    from transformers import AutoTokenizer, TrainerCallback
+    from transformers import AutoTokenizer
     from trl import GRPOConfig, GRPOTrainer
 
-    config = load_config(arguments.config)
     lines = Path(config.prompts.train.path).read_text(encoding="utf-8").splitlines()
-    tokenizer, generated, points = AutoTokenizer.from_pretrained(config.model), [], []
-    is_cpu = not torch.cuda.is_available()
-    if is_cpu and arguments.sampler == "vllm":
-        colocate_on_cpu()
-
-    class Clock(TrainerCallback):
-        saving = 0.0
-
-        def on_step_end(self, args: Any, state: Any, control: Any, model: Any, **_: Any) -> None:
-            now = time.time()
-            seconds = now - arguments.begin - self.saving
-            control.should_training_stop = seconds >= arguments.seconds
-            if seconds >= arguments.seconds * (len(points) + 1) / NUM_CHECKPOINTS:
-                directory = arguments.output / f"step-{state.global_step}"
-                model.save_pretrained(directory)
-                tokenizer.save_pretrained(directory)
-                points.append({"model": str(directory), "seconds": seconds, "tokens": sum(generated)})
-                self.saving += time.time() - now
-
+    lines = lines[: config.rounds.num * config.rounds.prompts_per_round]
+    tokenizer, generated = AutoTokenizer.from_pretrained(config.model), []
+    is_cpu, output = not torch.cuda.is_available(), Path(config.runs_dir, config.name)
+    if is_cpu:
+        colocate_on_cpu(config.sample.engine.dtype)
     settings = GRPOConfig(
-        output_dir=str(arguments.output),
+        output_dir=str(output),
         seed=config.seed,
-        learning_rate=arguments.learning_rate,
-        lr_scheduler_type="constant",
-        max_steps=1_000_000,
-        num_generations=config.sample.num_candidates,
-        per_device_train_batch_size=arguments.prompts_per_step * config.sample.num_candidates,
+        learning_rate=config.train.learning_rate,
+        max_steps=num_steps,
+        num_generations=NUM_GENERATIONS,
+        per_device_train_batch_size=NUM_GENERATIONS,
+        gradient_accumulation_steps=PROMPTS_PER_STEP,
         max_completion_length=config.sample.max_tokens,
         temperature=config.sample.temperature,
-        use_vllm=arguments.sampler == "vllm",
+        top_k=config.sample.top_k,
+        use_vllm=True,
         vllm_max_model_length=config.sample.engine.max_model_len,
         vllm_importance_sampling_correction=False,  # it would cost another forward pass
         model_init_kwargs={"dtype": "float32"},
-        bf16=computed_in(torch_dtype("bfloat16"), "cpu" if is_cpu else "cuda") == torch.bfloat16,
+        bf16=config.train.precision == "bfloat16",
         gradient_checkpointing=False,
         use_cpu=is_cpu,
         report_to=[],
@@ -121,7 +107,7 @@ def train(arguments: argparse.Namespace) -> list[dict[str, Any]]:
         logging_steps=1,
         disable_tqdm=True,
     )
-    GRPOTrainer(
+    trainer = GRPOTrainer(
         model=config.model,
         reward_funcs=reward_function(config, tokenizer, generated),
         args=settings,
@@ -129,20 +115,16 @@ def train(arguments: argparse.Namespace) -> list[dict[str, Any]]:
             [{"prompt": json.loads(each)["messages"], "row": each} for each in lines]
         ),
         processing_class=tokenizer,
-        callbacks=[Clock()],
-    ).train()
-    return points
+    )
+    trainer.train()
+    trainer.save_model(str(output / "model"))
+    (output / "tokens.txt").write_text(str(sum(generated)))
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("config")
-    parser.add_argument("output", type=Path)
-    parser.add_argument("--begin", type=float, default=time.time(), help="when the process was started")
-    parser.add_argument("--seconds", type=float, required=True)
-    parser.add_argument("--learning-rate", type=float, required=True)
-    parser.add_argument("--prompts-per-step", type=int, default=2)
-    parser.add_argument("--sampler", choices=SAMPLERS, default=SAMPLERS[0])
+    parser.add_argument("--steps", type=int, required=True)
+    parser.add_argument("--set", action="append", default=[])
     parsed = parser.parse_args()
-    found = train(parsed)
-    (parsed.output / "points.json").write_text(json.dumps(found))
+    train(load_config(parsed.config, parsed.set), parsed.steps)

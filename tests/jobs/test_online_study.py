@@ -6,7 +6,9 @@ import torch
 
 import rayflow
 from jobs.studies.online import make_prompts, plugins
+from rayflow.config import load_config
 from rayflow.losses.base import LossInputs
+from tests.benchmarks import online
 
 
 def inputs():
@@ -57,3 +59,25 @@ def test_the_two_length_constraints_oppose_each_other():
     responses = ["word " * 16, "word " * 17, "word " * 27, "word " * 28]
     assert rayflow.score({"kind": "constraints"}, short, responses).tolist() == [1, 0, 0, 0]
     assert rayflow.score({"kind": "constraints"}, long, responses).tolist() == [0, 0, 0, 1]
+
+
+@pytest.mark.parametrize(
+    ("measured", "expected"),
+    [
+        ({4: (0.4, 0.01)}, 8),
+        ({4: (0.4, 0.2)}, 2),
+        ({4: (0.4, 0.02), 8: (0.6, 0.1)}, 2),
+        ({2: (0.3, 0.01), 4: (0.4, 0.02), 8: (0.6, 0.1)}, None),
+        ({2**n: (n / 10, 0) for n in range(5)}, None),
+    ],
+)
+def test_the_search_goes_on_while_the_best_eligible_rate_is_at_an_edge(measured, expected):
+    trials = {rate: {"validation": right, "drift": drift} for rate, (right, drift) in measured.items()}
+    assert online.next_rate(trials, max_drift=0.05) == expected
+
+
+@pytest.mark.parametrize("side", online.SIDES)
+def test_every_side_has_a_valid_configuration(side):
+    config = load_config(online.CONFIG, online.SIDES[side][1])
+    assert config.rounds.num == 3
+    assert config.select.shortfall == "resample"

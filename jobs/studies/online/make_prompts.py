@@ -107,7 +107,7 @@ def write(directory: Path) -> None:
     """Validation and test prompts have different topics."""
     files = {
         "train": rows(1200, 0),
-        "validation": rows(96, 1, slice(16)),
+        "validation": rows(192, 1, slice(16)),
         "test": rows(402, 1, slice(16, None)),
     }
     directory.mkdir(parents=True, exist_ok=True)

@@ -9,7 +9,7 @@ import numpy as np
 from rayflow.core.options import KindOptions
 from rayflow.losses.base import LossInputs
 from rayflow.losses.groups import log_softmax_by_group, sum_by_group
-from rayflow.selection.base import PerRow
+from rayflow.selection.base import CountOptions, PerRow
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 class Mixed(PerRow):
     """Up to three right and three wrong responses, of a prompt that has both."""
+
+    Config = CountOptions
 
     def select_one(self, rewards: np.ndarray, rng: np.random.Generator) -> np.ndarray:
         """Candidates are in random order already."""
