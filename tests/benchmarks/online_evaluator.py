@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -68,7 +69,9 @@ class Evaluator:
         path = directory / f"{split}.json"
         if not path.exists():
             path.write_text(json.dumps(self._runner.run(self._rows(model, split)), indent=1))
-        return json.loads(path.read_text())
+        sources = (self._prompts / f"{split}.jsonl").read_text(encoding="utf-8").splitlines()
+        stored = zip(json.loads(path.read_text()), map(json.loads, sources), strict=True)
+        return [row | {"topic": source["topic"]} for row, source in stored]
 
     async def _rows(self, model: str, split: str) -> list[dict[str, Any]]:
         if not await self._engine.load_model(model):
@@ -98,14 +101,25 @@ def accuracy(rows: list[dict[str, Any]]) -> float:
     return round(float(np.mean([row["is_right"] for row in rows])), 3)
 
 
+def is_circular(response: str, topic: str) -> bool:
+    """Whether a response defines its topic by itself, as in "A canyon is a deep canyon"."""
+    noun = re.escape(topic)
+    return bool(re.search(rf"\b{noun}(>>)? is an? (\w+,? ){{0,2}}{noun}\b", response, re.IGNORECASE))
+
+
 def style(rows: list[dict[str, Any]], before: list[dict[str, Any]]) -> dict[str, Any]:
-    """The mean length in words, and the four words whose frequency rose most."""
+    """The mean length in words, the fraction of circular responses, and the four words whose frequency rose most."""
 
     def view(row: dict[str, Any]) -> Responses:
         return Responses(**vars(read_row({"prompt": row["prompt"]})), responses=(row["response"],))
 
     found = collapse(list(zip(map(view, rows), map(view, before), strict=True)), phrase_rise=0)
-    return {"words": round(found.policy.mean_words, 1), "phrase": found.summary()["shared_phrase"]}
+    circular = float(np.mean([is_circular(row["response"], row["topic"]) for row in rows]))
+    return {
+        "words": round(found.policy.mean_words, 1),
+        "circular": round(circular, 3),
+        "phrase": found.summary()["shared_phrase"],
+    }
 
 
 @contextmanager

@@ -14,7 +14,7 @@ reward:
 select: {kind: all, shortfall: resample, max_resamples: 1}
 pair: {kind: right_wrong, max_pairs: 3, min_reward: 1}
 reference: {source: sampler, precision: float32}
-train: {loss: "jobs.studies.online.plugins:PairedTopr", learning_rate: 4.0e-5, batch_size: 4, precision: float32, checkpoint_every_steps: 0}
+train: {loss: "jobs.studies.online.plugins:PairedTopr", learning_rate: 8.0e-5, batch_size: 4, precision: float32, checkpoint_every_steps: 0}
 rounds: {num: 3, prompts_per_round: 42}
 evaluate: {temperature: 0}
 compute: {runner: local, shard_size: 48, sample: {in_flight: 48}}
