@@ -7,7 +7,7 @@ import os
 import re
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -55,7 +55,7 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["XDG_CACHE_HOME"] = folder
     config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
     if deadline := config.getoption("--no-later-than"):
-        config.pluginmanager.register(Rotation(deadline))
+        config.pluginmanager.register(Rotation(deadline, _days(config)))
 
 
 @pytest.fixture(autouse=True, scope="session")
@@ -91,6 +91,17 @@ def _is_quick(config: pytest.Config) -> bool:
     return "not long" in config.getoption("markexpr")
 
 
+def days_of_long_test(nodeid: str, deadline: float) -> int:
+    """The cluster path and the nights come first on every day. Other files rotate whole, to share their fixtures."""
+    file = nodeid.partition("::")[0]
+    is_first = _queue(file) == "real" or file.endswith("test_seven_nights.py")
+    return -1 if is_first else days_until_due(file, deadline)
+
+
+def _days(config: pytest.Config) -> Callable[[str, float], int]:
+    return days_of_long_test if config.getoption("markexpr").startswith("long") else days_until_due
+
+
 @pytest.hookimpl(optionalhook=True)  # of pytest-xdist
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     """In the quick tests, real engines and clusters run one after the other, and beside them everything else.
@@ -104,7 +115,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
         def _split_scope(self, nodeid: str) -> str:
             file = nodeid.partition("::")[0]
             if deadline := config.getoption("--no-later-than"):
-                return f"{file} {days_until_due(nodeid, deadline)}"
+                return f"{file} {_days(config)(nodeid, deadline)}"
             return _queue(file) if _is_quick(config) else file
 
     return Queues(config, log)

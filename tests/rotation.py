@@ -1,10 +1,11 @@
-"""The slow and chaos tests in CI, which has no time for all: each has a weekday on which it runs first."""
+"""The longer tests in CI, which has no time for all: each has a weekday on which it runs first."""
 
 from __future__ import annotations
 
 import time
 import zlib
 from collections import Counter
+from collections.abc import Callable
 from datetime import UTC, datetime
 
 import pytest
@@ -20,13 +21,13 @@ def days_until_due(nodeid: str, deadline: float) -> int:
 class Rotation:
     """A pytest plugin: today's tests, then those of the next days. None begins after the deadline."""
 
-    def __init__(self, deadline: float) -> None:
-        self._deadline = deadline
+    def __init__(self, deadline: float, days: Callable[[str, float], int] = days_until_due) -> None:
+        self._deadline, self._days = deadline, days
         self._began: dict[str, str] = {}
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        items.sort(key=lambda item: days_until_due(item.nodeid, self._deadline))
+        items.sort(key=lambda item: self._days(item.nodeid, self._deadline))
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self) -> None:
@@ -44,10 +45,10 @@ class Rotation:
             return
         counts = Counter(self._began.values())
         due = sum(
-            how == "late" and not days_until_due(name, self._deadline) for name, how in self._began.items()
+            how == "late" and self._days(name, self._deadline) <= 0 for name, how in self._began.items()
         )
         print(
-            f"{counts['late'] + counts['skipped']} of {counts.total()} slow and chaos tests were not run: "
+            f"{counts['late'] + counts['skipped']} of {counts.total()} tests were not run: "
             f"{counts['late']} for lack of time ({due} of them due today), "
             f"{counts['skipped']} for a missing requirement."
         )
