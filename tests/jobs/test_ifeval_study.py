@@ -3,6 +3,7 @@
 import json
 import re
 import runpy
+from collections import Counter
 from pathlib import Path
 
 import numpy as np
@@ -32,6 +33,14 @@ def test_the_rounds_have_their_own_prompts_and_only_the_last_sees_the_benchmark(
     assert second.prompts.train_range[1] <= len(Path(second.prompts.train.path).read_text().splitlines())
     assert first.sample.sources and not second.sample.sources
     assert not first.evaluate.benchmarks and second.evaluate.benchmarks[0].name == "ifeval"
+
+
+def test_the_untrained_prompts_are_the_generators_and_have_the_held_out_kinds():
+    rows = list(map(json.loads, (STUDY / "untrained.jsonl").read_text().splitlines()))
+    assert rows == runpy.run_path(str(STUDY / "make_untrained.py"))["rows"]()
+    verifier = build("reward", load_config(STUDY / "ifeval.yaml").reward)
+    kinds = Counter(name.partition(":")[2] for row in rows for name, _ in verifier.gold(read_row(row)))
+    assert kinds == dict.fromkeys(runpy.run_path(str(STUDY / "score.py"))["HELD_OUT"], 100)
 
 
 def test_the_judge_compares_the_studys_models():
