@@ -26,7 +26,7 @@ from rayflow.pipeline.checks.dry_run import print_plan, say_first_of, say_unchec
 from rayflow.pipeline.checks.models import cut_thoughts
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
-from rayflow.pipeline.checks.settings import unread_settings
+from rayflow.pipeline.checks.settings import loss_advice, unread_settings
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.placement import check_this_machine
 from rayflow.pipeline.plan import Plan, stages_of_parts
@@ -86,8 +86,9 @@ def _run(
 ) -> Description | None:
     if not dry_run:
         ask_cluster(config.compute)
+    advice = loss_advice(config)  # before keep_defaults, which may write every setting out
     config = keep_defaults(config, console)
-    for told in (*unread_settings(config), *cut_thoughts(config)):
+    for told in (*advice, *unread_settings(config), *cut_thoughts(config)):
         console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
     rounds = checked_rounds(config)
     first, *later = plans = [build_run_plan(each) for each in rounds]

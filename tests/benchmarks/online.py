@@ -24,19 +24,14 @@ from tests.benchmarks.online_evaluator import Evaluator, accuracy, evaluator, st
 CONFIG = Path(make_prompts.__file__).with_name("online.yaml")
 MAX_DRIFT = 0.05
 MAX_RATES = 5
-_PLUGINS = "jobs.studies.online.plugins"
 _AGAIN = "shortfall: resample, max_resamples: 1"
-_MIXED = [f"select={{kind: '{_PLUGINS}:Mixed', num_accepted: 1, {_AGAIN}}}", "pair=none"]
+_PAIRS = [f"select={{kind: all, {_AGAIN}}}", "pair={kind: right_wrong, max_pairs: 3, min_reward: 1}"]
 # Each side's first learning rate, and its changes to the study's configuration.
 SIDES: dict[str, tuple[float, list[str]]] = {
-    "raft": (
-        4e-5,
-        ["train.loss=sft", f"select={{kind: top_k, num_accepted: 2, min_reward: 1, {_AGAIN}}}", "pair=none"],
-    ),
-    "topr": (4e-5, [f"train.loss={_PLUGINS}:PairedTopr"]),
-    "topr-groups": (4e-5, [f"train.loss={_PLUGINS}:Topr", *_MIXED]),
-    "hinge-norm": (2e-5, ["train.loss={kind: hinge_norm, gamma: 0.5}"]),
-    "oapl": (2e-5, [f"train.loss={_PLUGINS}:Oapl", *_MIXED]),
+    "raft": (4e-5, ["train.loss=sft", f"select={{kind: top_k, num_accepted: 2, min_reward: 1, {_AGAIN}}}"]),
+    "topr": (4e-5, []),
+    "hinge-norm": (2e-5, ["train.loss={kind: hinge_norm, gamma: 0.5}", *_PAIRS]),
+    "oapl": (2e-5, ["train.loss=jobs.studies.online.plugins:Oapl"]),
     "grpo": (4e-5, []),
 }
 Trial = dict[str, Any]
@@ -85,8 +80,8 @@ def next_rate(trials: dict[float, Trial], max_drift: float) -> float | None:
 
 
 def best_rate(trials: dict[float, Trial], max_drift: float) -> float | None:
-    """The lower rate wins a tie."""
-    eligible = sorted(rate for rate, trial in trials.items() if trial["drift"] <= max_drift)
+    """The rate that was tried first wins a tie."""
+    eligible = [rate for rate, trial in trials.items() if trial["drift"] <= max_drift]
     return max(eligible, key=lambda rate: trials[rate]["validation"], default=None)
 
 

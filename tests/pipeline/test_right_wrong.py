@@ -12,7 +12,7 @@ import pytest
 from rayflow.config import RunConfig
 from rayflow.core.options import KindOptions
 from rayflow.errors import ConfigError, DataError, StageError
-from rayflow.pipeline.checks.settings import check_method, unread_settings
+from rayflow.pipeline.checks.settings import check_method, loss_advice, unread_settings
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
@@ -122,6 +122,14 @@ def test_defaults_follow_the_reward_and_the_loss(
 ) -> None:
     config = verified(settings, **changes)
     assert select.items() <= dict(config.select).items() and pair.items() <= dict(config.pair).items()
+
+
+def test_only_a_verifiers_run_that_names_no_loss_is_told_of_a_better_one(settings: dict) -> None:
+    config = verified(settings, train={})
+    (advice,) = loss_advice(config)
+    assert config.train.loss.kind == "sigmoid_norm" and "train.loss: sft" in advice
+    assert not loss_advice(verified(settings, train={"loss": "dpo"}))
+    assert not loss_advice(verified(settings, train={}, reward=rule("right")))
 
 
 def test_the_default_pairs_every_mixed_prompt_and_counts_the_others(settings: dict) -> None:

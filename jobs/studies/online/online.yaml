@@ -11,10 +11,10 @@ reward:
   kind: constraints
   guards: {min_words: 8, max_repetition: 0.1, max_copied: 0.3, topic_column: topic}
 # Only a prompt without both a right and a wrong response gets four more.
-select: {kind: all, shortfall: resample, max_resamples: 1}
-pair: {kind: right_wrong, max_pairs: 3, min_reward: 1}
+select: {kind: "jobs.studies.online.plugins:Mixed", num_accepted: 1, shortfall: resample, max_resamples: 1}
+pair: none
 reference: {source: sampler, precision: float32}
-train: {loss: "jobs.studies.online.plugins:PairedTopr", learning_rate: 8.0e-5, batch_size: 4, precision: float32, checkpoint_every_steps: 0}
+train: {loss: "jobs.studies.online.plugins:Topr", learning_rate: 4.0e-5, batch_size: 4, precision: float32, checkpoint_every_steps: 0}
 rounds: {num: 3, prompts_per_round: 42}
 evaluate: {temperature: 0}
 compute: {runner: local, shard_size: 48, sample: {in_flight: 48}}

@@ -54,20 +54,6 @@ class Topr:
         return -advantages * ratios.masked_fill(advantages > 0, 1) * inputs.logprobs
 
 
-class PairedTopr(Topr):
-    """TOPR on right and wrong responses in pairs, whose advantages are 1 and -1."""
-
-    unit = "pairs"
-    uses_rewards = uses_unpaired = False
-    separable = True
-
-    def __call__(self, inputs: LossInputs) -> Tensor:
-        """Loss of every pair."""
-        chosen, rejected = inputs.pairs.unbind(-1)
-        ratios = (inputs.logprobs - inputs.ref_logprobs).detach().clamp(max=0).exp()
-        return (ratios * inputs.logprobs)[rejected] - inputs.logprobs[chosen]
-
-
 class Oapl:
     """OAPL (arXiv:2602.19362): (gamma (L - R) - (r - V))^2, where V = beta ln mean exp(r / beta)."""
 

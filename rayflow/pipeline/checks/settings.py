@@ -105,6 +105,17 @@ def right_wrong_warnings(config: RunConfig, method: Method) -> list[str]:
     return warnings
 
 
+def loss_advice(config: RunConfig) -> list[str]:
+    """One line for a run that samples for a verifier and leaves the loss to the default."""
+    is_open = "loss" not in config.train.model_fields_set and config.source == "sampled"
+    if not (is_open and Method(config).reward_needs.verifier):
+        return []
+    return [
+        "train.loss is not set, so this run uses DPO. With a verifier, RAFT did better in our study: "
+        "train.loss: sft (see jobs/choosing.md)."
+    ]
+
+
 def _of_one_process(config: RunConfig) -> list[str]:
     """What only several workers have. A pool's GPUs are not among it: the one process refuses to go on without one."""
     compute, usual = config.compute, ComputeOptions()
