@@ -129,6 +129,7 @@ def test_only_a_verifiers_run_that_names_no_loss_is_told_of_a_better_one(setting
     (advice,) = loss_advice(config)
     assert config.train.loss.kind == "sigmoid_norm" and "train.loss: sft" in advice
     assert not loss_advice(verified(settings, train={"loss": "dpo"}))
+    assert not loss_advice(verified(settings, train={}, rounds={"overrides": [{"train.loss": "sft"}]}))
     assert not loss_advice(verified(settings, train={}, reward=rule("right")))
 
 

@@ -107,8 +107,8 @@ def right_wrong_warnings(config: RunConfig, method: Method) -> list[str]:
 
 def loss_advice(config: RunConfig) -> list[str]:
     """One line for a run that samples for a verifier and leaves the loss to the default."""
-    is_open = "loss" not in config.train.model_fields_set and config.source == "sampled"
-    if not (is_open and Method(config).reward_needs.verifier):
+    may_name_loss = "loss" in config.train.model_fields_set or config.rounds.overrides
+    if may_name_loss or config.source != "sampled" or not Method(config).reward_needs.verifier:
         return []
     return [
         "train.loss is not set, so this run uses DPO. With a verifier, RAFT did better in our study: "
