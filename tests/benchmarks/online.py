@@ -16,6 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import pyarrow.parquet as pq
+
 from jobs.studies.online import make_prompts
 from rayflow.config import RunConfig, load_config
 from tests.benchmarks.online_drawing import drawing
@@ -26,6 +28,12 @@ MAX_DRIFT = 0.05
 MAX_RATES = 5
 _AGAIN = "shortfall: resample, max_resamples: 1"
 _PAIRS = [f"select={{kind: all, {_AGAIN}}}", "pair={kind: right_wrong, max_pairs: 3, min_reward: 1}"]
+_CLOSE = [
+    "train.stay_close=1",
+    "evaluate.drift.max_tokens=32",
+    "train.batch_size=2",
+    "rounds.prompts_per_round=32",
+]
 # Each side's first learning rate, and its changes to the study's configuration.
 SIDES: dict[str, tuple[float, list[str]]] = {
     "raft": (4e-5, ["train.loss=sft", f"select={{kind: top_k, num_accepted: 2, min_reward: 1, {_AGAIN}}}"]),
@@ -33,6 +41,7 @@ SIDES: dict[str, tuple[float, list[str]]] = {
     "hinge-norm": (2e-5, ["train.loss={kind: hinge_norm, gamma: 0.5}", *_PAIRS]),
     "oapl": (2e-5, ["train.loss=jobs.studies.online.plugins:Oapl"]),
     "grpo": (4e-5, []),
+    "topr-close": (4e-5, _CLOSE),
 }
 Trial = dict[str, Any]
 
@@ -146,4 +155,6 @@ class Study:
         models = sorted(directory.glob("**/*-train/model"))
         sampled = (rayflow.open(each.parents[1]).candidates(["num_tokens"]) for each in models)
         tokens = sum(sum(each["num_tokens"].to_pylist()) for each in sampled)
+        for shard in directory.glob("round-1/*-stay-sample-start/**/*.parquet"):  # later rounds share these
+            tokens += sum(len(each[0]) for each in pq.read_table(shard)["token_ids"].to_pylist())
         return found | {"model": str(models[-1].relative_to(directory)), "tokens": tokens}
