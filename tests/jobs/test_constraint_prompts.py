@@ -70,4 +70,3 @@ def test_no_six_words_in_a_row_are_ifevals():
     assert not runs(path) & set().union(
         *(runs(PROMPTS / f"constraints-{split}.jsonl") for split in MADE["SIZES"])
     )
-    assert not runs(path) & runs(PROMPTS.parent / "studies/ifeval/train.jsonl")

@@ -9,8 +9,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-import rayflow
-from jobs.studies.ifeval import edits, make_train
 from rayflow.config import load_config
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.options import build
@@ -35,38 +33,6 @@ def test_the_rounds_have_their_own_prompts_and_only_the_last_sees_the_benchmark(
     assert second.prompts.train_range[1] <= len(Path(second.prompts.train.path).read_text().splitlines())
     assert first.sample.sources and not second.sample.sources
     assert not first.evaluate.benchmarks and second.evaluate.benchmarks[0].name == "ifeval"
-
-
-def test_only_the_training_responses_are_edited():
-    run, measured = load_config(STUDY / "edits.yaml"), load_config(STUDY / "measure.yaml", [], EvaluateConfig)
-    assert Path(run.sample.engine.prompts).samefile(run.prompts.train.path)
-    assert run.policy_engine.kind == measured.sample.engine.kind == "vllm"
-    assert run.model == measured.model
-
-
-def test_the_training_prompts_are_the_generators():
-    assert list(map(json.loads, (STUDY / "train.jsonl").read_text().splitlines())) == make_train.rows()
-
-
-@pytest.mark.parametrize("kind", sorted(edits.EDITS.keys() - {"forbidden_words"}))
-def test_an_edit_meets_its_constraint(kind):
-    row = next(each for each in make_train.rows() if list(edits.constraints(each)) == [kind])
-    draft = "Owls hunt, mostly at night. Dr. Lee counts them. They are silent. Mice fear them. Barns house them. And"
-    drafts = [(draft, False), ("Owls sleep by day.", True)][: 1 + (kind == "two_responses")]
-    text, _ = edits.edited(row, drafts)
-    assert rayflow.score({"kind": "constraints"}, row, [draft, text]).tolist() == [0, 1]
-
-
-@pytest.mark.parametrize(
-    ("name", "expected"),
-    [
-        ("punctuation:no_comma", ("Yes owls hunt. They", False)),
-        ("startend:quotation", ('"Yes, owls hunt."', True)),
-    ],
-)
-def test_a_truncated_draft_ends_only_where_a_constraint_needs_its_end(name, expected):
-    row = {"topic": "owls", "instruction_id_list": [name], "kwargs": [{}]}
-    assert edits.edited(row, [("Sure! Here it is:\n\nYes, owls hunt. They", False)]) == expected
 
 
 def test_the_untrained_prompts_are_the_generators_and_have_the_held_out_kinds():

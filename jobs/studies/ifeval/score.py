@@ -50,10 +50,6 @@ def load_responses(prompts: Sequence[Prompt]) -> dict[str, list[str]]:
     return {model: [own[each.columns["key"]] for each in prompts] for model, own in by_key.items()}
 
 
-def num_words(response: str) -> int:
-    return len(split_words(response))
-
-
 def own_verdicts(prompts: Sequence[Prompt], responses: Sequence[str]) -> Verdicts:
     verifier = ConstraintsVerifier(ConstraintsVerifier.Config())
     return [
@@ -151,7 +147,7 @@ def texts(
         faults = [
             guard_faults(needs, prompt, [response])[0] for prompt, response in zip(prompts, own, strict=True)
         ]
-        words = np.array([num_words(response) for response in own])
+        words = np.array([len(split_words(response)) for response in own])
         is_fluent = np.array([REPETITIVE not in each for each in faults])
         failed = (
             100 * np.mean([name in each for each in faults])
