@@ -105,10 +105,11 @@ def test_the_smoke_job_runs_on_two_cpu_workers(tmp_path, ray_home):
     settings += ["sample.num_candidates=8", "sample.max_tokens=8", "select.beta.ess=4", "evaluate.drift=null"]
     command = [sys.executable, "-m", "rayflow", "run", SMOKE, *(f"--set={each}" for each in settings)]
     cache = os.environ.get("HF_HOME", os.path.expanduser("~/.cache/huggingface"))
-    environment = os.environ | {"HOME": str(ray_home), "HF_HOME": cache}
+    environment = os.environ | {"HOME": str(ray_home), "HF_HOME": cache, "HF_HUB_OFFLINE": "0"}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "restart at every step" not in done.stdout + done.stderr
+    assert "Set chat: true" not in done.stdout + done.stderr
     last = tmp_path / "runs/smoke/round-2"
     summary = json.loads((last / "summary.json").read_text())
     assert summary["training"]["last_step"] == 2 and {"torch", "deepspeed"} <= summary["versions"].keys()

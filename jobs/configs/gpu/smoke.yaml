@@ -6,8 +6,8 @@ seed: 1
 
 model: HuggingFaceTB/SmolLM2-135M-Instruct
 prompts:
-  train: {path: jobs/prompts/ordinary-train.jsonl}
-  evaluation: {path: jobs/prompts/ordinary-eval.jsonl}
+  train: {path: jobs/prompts/ordinary-train.jsonl, chat: true}
+  evaluation: {path: jobs/prompts/ordinary-eval.jsonl, chat: true}
 
 sample:
   num_candidates: 16
