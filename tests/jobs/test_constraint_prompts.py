@@ -62,11 +62,12 @@ def test_no_six_words_in_a_row_are_ifevals():
     path = public_file("ifeval")
 
     def runs(source):
-        texts = (
-            re.findall(r"\w+", row.question.lower()) for row in read(PromptSource(path=str(source)), Prompt)
-        )
+        rows = read(PromptSource(path=str(source)), Prompt)  # a duplicate is a Failure
+        texts = (re.findall(r"\w+", row.question.lower()) for row in rows if isinstance(row, Prompt))
         return {tuple(words[i : i + 6]) for words in texts for i in range(len(words) - 5)}
 
     assert not runs(path) & set().union(
         *(runs(PROMPTS / f"constraints-{split}.jsonl") for split in MADE["SIZES"])
     )
+    for name in ("train", "ordinary"):
+        assert not runs(path) & runs(PROMPTS.parent / f"studies/ifeval/{name}.jsonl")

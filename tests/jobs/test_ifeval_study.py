@@ -26,7 +26,7 @@ def in_the_project(monkeypatch):
     monkeypatch.chdir(ROOT)
 
 
-@pytest.mark.parametrize("name", ["ifeval", "shuffled"])
+@pytest.mark.parametrize("name", ["teacher", "shuffled"])
 def test_the_rounds_have_their_own_prompts_and_only_the_last_sees_the_benchmark(name):
     first, second = checked_rounds(load_config(STUDY / f"{name}.yaml"))
     assert first.prompts.train_range[1] <= second.prompts.train_range[0]

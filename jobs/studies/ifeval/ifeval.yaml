@@ -1,56 +1,44 @@
-# Instruction following, measured on IFEval. ../README.md has the method and the results.
+# Instruction following from the policy's own samples, edited by rule.
+# Run it from the repository's root. ../README.md has the method and the results.
 name: ifeval
 seed: 1
 model: HuggingFaceTB/SmolLM2-135M-Instruct
 
 prompts:
-  train: {path: jobs/prompts/constraints-train.jsonl}
-  evaluation: {path: jobs/prompts/constraints-validation.jsonl}
+  train: {path: &prompts jobs/studies/ifeval/train.jsonl}
 
 sample:
+  seed: 1
+  num_candidates: 1
+  temperature: 0.5
+  repetition_penalty: 1.1
+  min_tokens: 20
   max_tokens: 192
-  engine: {kind: vllm, max_model_len: 2048, kv_cache_gib: 3}
+  engine: {kind: "jobs.studies.ifeval.edits:EditingEngine", prompts: *prompts, dtype: float32, max_model_len: 512}
 
 reward:
   kind: constraints
-  guards: {min_words: 12, max_repetition: 0.2, topic_column: topic}
+  truncated: verify
+  # Some responses are only an opening, and some repeat a sentence that has no loss.
+  guards: {min_words: 8, max_repetition: 0.45, max_copied: 0.4, min_topic_words: 0}
+select: {kind: top_k, num_accepted: 1, min_reward: 1}
+pair: none
 
-train: {batch_size: 8, checkpoint_every_steps: 0}
+train:
+  loss: sft
+  adapter: {rank: 32}
+  learning_rate: 1.2e-3
+  batch_size: 6
+  stay_close: 2
+  precision: float32
+  checkpoint_every_steps: 0
 
 evaluate:
   temperature: 0
-  benchmarks: [ifeval]
+  engine: {kind: vllm, dtype: float32, max_model_len: 2048, kv_cache_gib: 5}
+  drift: {prompts: {path: jobs/studies/ifeval/ordinary.jsonl}, max_tokens: 96}
+  benchmarks:
+    - {name: ifeval, decontaminate: false}    # a test shows that no six words in a row are shared
+    - {name: untrained, path: jobs/studies/ifeval/untrained.jsonl, reward: constraints, max_tokens: 192, decontaminate: false}
 
-rounds:
-  num: 2
-  overrides:
-    # SFT on a teacher's right responses. The policy never meets many of the constraints by itself.
-    - prompts.train_range: [0, 3000]
-      sample.seed: 1
-      sample.sources:
-        - name: teacher
-          model: ibm-granite/granite-4.0-350m
-          num_candidates: 1
-          temperature: 0.5
-          min_tokens: 32    # or it often stops after the title
-          max_tokens: 160
-      select: {kind: top_k, num_accepted: 1, min_reward: 1}
-      pair: none
-      train.loss: cross_entropy
-      train.learning_rate: 3.0e-4
-      train.num_epochs: 2
-      evaluate.benchmarks: []
-    # DPO with an NLL term on the policy's own right and wrong responses to new prompts.
-    - prompts.train_range: [3000, 3800]
-      sample.num_candidates: 4
-      sample.temperature: 0.7
-      select: all
-      pair: {kind: right_wrong, max_pairs: 1}
-      train.loss: {kind: weighted_sum, parts: [{loss: {kind: sigmoid_norm, gamma: 0.1}}, {loss: chosen_likelihood}]}
-      train.learning_rate: 3.0e-5
-
-compute:
-  runner: local
-  shard_size: 32
-  sample: {in_flight: 12}
-  train: {num_workers: 1}
+compute: {runner: local, shard_size: 128, sample: {in_flight: 192}}

@@ -1,5 +1,5 @@
 # The control: the same job with shuffled rewards. Run it from the repository's root.
-extends: ifeval.yaml
+extends: teacher.yaml
 name: ifeval-shuffled
 prompts: {evaluation: null}
 reward:
