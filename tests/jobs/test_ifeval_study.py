@@ -43,12 +43,15 @@ def test_the_untrained_prompts_are_the_generators_and_have_the_held_out_kinds():
     assert kinds == dict.fromkeys(runpy.run_path(str(STUDY / "score.py"))["HELD_OUT"], 100)
 
 
-def test_the_judge_compares_the_studys_models():
-    judged, run = (
-        load_config(STUDY / "helpfulness.yaml", [], EvaluateConfig),
+def test_an_average_is_measured_like_the_trained_model():
+    measured, run = (
+        load_config(STUDY / "measure.yaml", [], EvaluateConfig),
         load_config(STUDY / "ifeval.yaml"),
     )
-    assert (judged.model, judged.policy.run) == (run.model, f"runs/{run.name}")
+    assert (measured.model, measured.sample.engine) == (run.model, run.policy_engine)
+    assert {each.name: each.max_tokens for each in measured.benchmarks} == {
+        each.name: each.max_tokens for each in run.evaluate.benchmarks
+    }
 
 
 @pytest.mark.parametrize("num_candidates", [1, 4])
@@ -78,7 +81,7 @@ def test_the_tables_are_those_of_the_stored_responses():
     ):
         assert table in page
     assert script["drawing"](met) == (STUDY / "kinds.svg").read_text()
-    assert script["bars"](verdicts) == (STUDY / "scores.svg").read_text()
+    assert script["tradeoff"](verdicts) == (STUDY / "tradeoff.svg").read_text()
     lines = Path("jobs/prompts/constraints-train.jsonl").read_text().splitlines()
     trained = {name.partition(":")[2] for line in lines for name in json.loads(line)["instruction_id_list"]}
     assert met["before"].keys() - trained == set(script["HELD_OUT"])

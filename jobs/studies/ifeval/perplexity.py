@@ -1,6 +1,6 @@
 """The perplexity of models on ordinary text, which shows how much of the language model fine-tuning has cost.
 
-python jobs/studies/ifeval/perplexity.py text.txt HuggingFaceTB/SmolLM2-135M-Instruct runs/ifeval/round-2/07-train/model
+python jobs/studies/ifeval/perplexity.py text.txt HuggingFaceTB/SmolLM2-135M-Instruct runs/ifeval/09-train/model
 """
 
 from __future__ import annotations

@@ -37,6 +37,11 @@ HELD_OUT = (
     "multiple_sections",
     "response_language",
 )
+EDITED = {
+    name.partition(":")[2]
+    for line in (HERE / "train.jsonl").read_text(encoding="utf-8").splitlines()
+    for name in json.loads(line)["instruction_id_list"]
+}
 Verdicts = list[list[bool]]
 """For each prompt, whether each of its instructions is met."""
 
@@ -48,6 +53,11 @@ def load_responses(prompts: Sequence[Prompt]) -> dict[str, list[str]]:
         for row in map(json.loads, gzip.decompress(path.read_bytes()).splitlines()):
             by_key[row["model"]][row["key"]] = row["response"]
     return {model: [own[each.columns["key"]] for each in prompts] for model, own in by_key.items()}
+
+
+def num_words(response: str) -> int:
+    """The reward of measure.yaml."""
+    return len(split_words(response))
 
 
 def own_verdicts(prompts: Sequence[Prompt], responses: Sequence[str]) -> Verdicts:
@@ -127,7 +137,10 @@ def scores(verdicts: Mapping[str, Verdicts]) -> str:
 def kinds(met: Mapping[str, Mapping[str, list[bool]]]) -> str:
     names = sorted(met["before"])
     groups = {
-        "**the 20 trained kinds**": [name for name in names if name not in HELD_OUT],
+        "**the 12 edited kinds**": sorted(EDITED),
+        "**the 8 kinds that only the teacher trains**": [
+            name for name in names if name not in (*EDITED, *HELD_OUT)
+        ],
         "**the 5 held-out kinds**": list(HELD_OUT),
     }
     rows = []
@@ -173,7 +186,9 @@ def drawing(met: Mapping[str, Mapping[str, list[bool]]]) -> str:
     seeds = [own for model, own in met.items() if model.startswith("seed-")]
     before = {name: np.mean(own) for name, own in met["before"].items()}
     after = {name: np.mean([each[name] for each in seeds]) for name in before}
-    names = sorted(before, key=lambda name: (name in HELD_OUT, before[name] - after[name]))
+    names = sorted(
+        before, key=lambda name: (name in HELD_OUT, name not in EDITED, before[name] - after[name])
+    )
     left, width, top, step = 290, 400, 56, 17
     bottom, blue, orange = top + step * len(names), "#2a6fbb", "#d9620f"
     parts = [
@@ -188,7 +203,9 @@ def drawing(met: Mapping[str, Mapping[str, list[bool]]]) -> str:
         )
     for index, name in enumerate(names):
         y, old, new = top + step * index, left + width * before[name], left + width * after[name]
-        label = name.replace("_", " ") + (" (held out)" if name in HELD_OUT else "")
+        label = name.replace("_", " ") + (
+            " (held out)" if name in HELD_OUT else "" if name in EDITED else " (no edit)"
+        )
         parts.append(
             f'<text x="{left - 12}" y="{y + 4}" text-anchor="end">{label}</text>'
             f'<path d="M{old:.1f} {y}H{new:.1f}" stroke="#999"/>'
@@ -198,23 +215,46 @@ def drawing(met: Mapping[str, Mapping[str, list[bool]]]) -> str:
     return svg(parts, left + width + 30, bottom + 22)
 
 
-def bars(verdicts: Mapping[str, Verdicts]) -> str:
-    """One bar for each model's score."""
-    left, scale, top, step = 120, 9, 34, 18
+def tradeoff(verdicts: Mapping[str, Verdicts]) -> str:
+    """Each model's gain on IFEval, against its relative damage by each measure of damage.json."""
+    measured = json.loads((HERE / "damage.json").read_text(encoding="utf-8"))
+    score = {model: np.mean(accuracies(own)) for model, own in verdicts.items()}
+    panels = {
+        "perplexity": ("rise in perplexity", 1),
+        "untrained": ("fall in 500 held-out instructions met", -1),
+        "words": ("fall in length on MT-Bench", -1),
+    }
+    styles = {
+        "before": ("before", "#000"),
+        "half": ("half the adapter", "#2a6fbb"),
+        "seed": ("own samples", "#d9620f"),
+        "teacher": ("teacher", "#777"),
+    }
+    legend = "".join(
+        f'<tspan dx="12" fill="{color}">● {label}</tspan>'
+        for name, (label, color) in styles.items()
+        if any(model.startswith(name) for model in score)
+    )
     parts = [
         '<rect width="100%" height="100%" fill="#fff"/>'
-        '<text x="12" y="22" font-size="14">SmolLM2-135M on IFEval: mean strict accuracy in percent</text>'
+        f'<text x="12" y="22" font-size="14">IFEval gain in points{legend}</text>'
     ]
-    for index, (model, own) in enumerate(verdicts.items()):
-        score, y = np.mean(accuracies(own)), top + step * index
-        label = model.replace("-", " ").replace("shuffled", "shuffled rewards")
-        color = "#d9620f" if model.startswith("seed-") else "#999"
-        parts.append(
-            f'<text x="{left - 8}" y="{y + 11}" text-anchor="end">{label}</text>'
-            f'<rect x="{left}" y="{y}" width="{scale * score:.1f}" height="14" fill="{color}"/>'
-            f'<text x="{left + scale * score + 6:.1f}" y="{y + 11}">{score:.1f}</text>'
-        )
-    return svg(parts, 560, top + step * len(verdicts) + 8)
+    parts += [
+        f'<text x="34" y="{204 - 10 * each}" text-anchor="end">{each:+}</text>' for each in range(0, 16, 5)
+    ]
+    for index, (measure, (title, sign)) in enumerate(panels.items()):
+        left = 50 + 240 * index
+        parts += [f'<path d="M{left} {y}h200" stroke="#ddd"/>' for y in range(50, 201, 50)]
+        parts += [
+            f'<text x="{left + 4 * each}" y="220" text-anchor="middle">{each}%</text>'
+            for each in range(0, 51, 10)
+        ]
+        parts.append(f'<text x="{left + 100}" y="240" text-anchor="middle">{title}</text>')
+        for model in filter(score.__contains__, measured[measure]):
+            x = left + 400 * sign * (measured[measure][model] / measured[measure]["before"] - 1)
+            y, (_, color) = 200 - 10 * (score[model] - score["before"]), styles[model.partition("-")[0]]
+            parts.append(f'<circle cx="{x:.1f}" cy="{y:.1f}" r="4.5" fill="{color}" stroke="#fff"/>')
+    return svg(parts, 755, 252)
 
 
 def svg(parts: Sequence[str], width: int, height: int) -> str:
@@ -250,7 +290,7 @@ def main() -> None:
     page += "".join(f"\n## {title}\n\n{text}" for title, text in sections.items())
     (HERE / "tables.md").write_text(page, encoding="utf-8")
     (HERE / "kinds.svg").write_text(drawing(met), encoding="utf-8")
-    (HERE / "scores.svg").write_text(bars(own), encoding="utf-8")
+    (HERE / "tradeoff.svg").write_text(tradeoff(own), encoding="utf-8")
     print(page)
 
 

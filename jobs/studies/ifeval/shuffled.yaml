@@ -1,4 +1,4 @@
-# The control: the same job with shuffled rewards. Run it from the repository's root.
+# The control of teacher.yaml: the same job with shuffled rewards. Run it from the repository's root.
 extends: teacher.yaml
 name: ifeval-shuffled
 prompts: {evaluation: null}

@@ -1,4 +1,4 @@
-# Instruction following, measured on IFEval. ../README.md has the method and the results.
+# For comparison with ifeval.yaml: a teacher's responses, full fine-tuning, and no stay_close.
 name: ifeval-teacher
 seed: 1
 model: HuggingFaceTB/SmolLM2-135M-Instruct
