@@ -1,5 +1,6 @@
 """The IFEval study: its jobs are valid, its control shuffles, and its pages say what its stored responses score."""
 
+import gzip
 import json
 import re
 import runpy
@@ -8,7 +9,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from rich.console import Console
 
+from rayflow import job
 from rayflow.config import load_config
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.options import build
@@ -65,6 +68,33 @@ def test_shuffled_rewards_keep_their_mean_and_say_nothing_about_the_response(num
     rewards = np.concatenate([scored(reward, prompt, group).rewards for group in texts])
     assert rewards[is_right].mean() == pytest.approx(0.25, abs=0.1)
     assert rewards[~is_right].mean() == pytest.approx(0.25, abs=0.1)
+
+
+def test_collecting_an_evaluation_replaces_its_model_and_keeps_the_others(tiny_model, tmp_path, monkeypatch):
+    questions, output = tmp_path / "ifeval.jsonl", tmp_path / "responses.jsonl.gz"
+    row = {"key": 7, "prompt": "Lakes?", "instruction_id_list": ["punctuation:no_comma"], "kwargs": [{}]}
+    questions.write_text(json.dumps(row))
+    config = EvaluateConfig.model_validate(
+        {
+            "name": "half",
+            "runs_dir": str(tmp_path),
+            "model": tiny_model,
+            "policy": {"model": tiny_model + "/"},
+        }
+        | {"sample": {"engine": "fake"}, "compute": {"runner": "local"}}
+        | {"benchmarks": [{"name": "ifeval", "path": str(questions), "max_tokens": 8}]}
+    )
+    job.run_other(config, Console(quiet=True))
+    stored = [json.dumps({"key": 7, "model": model, "response": "old"}) for model in ("seed-1", "half")]
+    output.write_bytes(gzip.compress("\n".join(stored).encode()))
+    monkeypatch.setattr("sys.argv", ["collect.py", str(output), f"half={config.root}"])
+    runpy.run_path(str(STUDY / "collect.py"), run_name="__main__")
+    rows = map(json.loads, gzip.decompress(output.read_bytes()).splitlines())
+    assert [(row["key"], row["model"], row["response"] == "old") for row in rows] == [
+        (7, "before", False),
+        (7, "half", False),
+        (7, "seed-1", True),
+    ]
 
 
 def test_the_tables_are_those_of_the_stored_responses():

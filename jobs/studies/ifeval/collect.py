@@ -1,8 +1,8 @@
-"""Copies the IFEval responses of finished runs into a file that score.py reads.
+"""Copies the IFEval responses of runs or evaluations into a file that score.py reads.
 
     python jobs/studies/ifeval/collect.py responses.jsonl.gz seed-1=runs/ifeval seed-2=runs/ifeval-2
 
-The responses of the untrained model, `before`, are the first run's.
+The responses of the untrained model, `before`, are the first run's. Other models in the file are kept.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from typing import Any
 
 from rayflow.core.rows import Responses
 from rayflow.errors import RayflowError
-from rayflow.pipeline.plans.stored import open_plan
+from rayflow.pipeline.plans.stored import open_any
 from rayflow.pipeline.run_dir import last_round
 from rayflow.pipeline.stages.base import read_rows
 
 
 def responses(run: Path, side: str, model: str) -> Iterator[dict[str, Any]]:
     """One row for each question. `side` is "baseline" or "policy"."""
-    artifacts = open_plan(last_round(run)).artifacts
+    artifacts = open_any(last_round(run)).artifacts
     if "bench-ifeval-prompts" not in artifacts:
         raise SystemExit(f"{run} has no benchmark ifeval. Add it to evaluate.benchmarks.")
     stages = [artifacts["bench-ifeval-prompts"], artifacts[f"bench-ifeval-sample-{side}"]]
@@ -44,6 +44,11 @@ def main() -> None:
     rows = [] if arguments.no_before else list(responses(next(iter(runs.values())), "baseline", "before"))
     for model, run in runs.items():
         rows += responses(run, "policy", model)
+    if arguments.output.exists():
+        replaced = {row["model"] for row in rows}
+        stored = map(json.loads, gzip.decompress(arguments.output.read_bytes()).splitlines())
+        rows += [row for row in stored if row["model"] not in replaced]
+    rows.sort(key=lambda row: row["model"])
     text = "".join(json.dumps(row) + "\n" for row in rows)
     arguments.output.write_bytes(gzip.compress(text.encode(), mtime=0))
 

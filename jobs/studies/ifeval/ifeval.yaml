@@ -34,7 +34,6 @@ train:
   checkpoint_every_steps: 0
 
 evaluate:
-  temperature: 0
   engine: {kind: vllm, dtype: float32, max_model_len: 2048, kv_cache_gib: 5}
   drift: {prompts: {path: jobs/studies/ifeval/ordinary.jsonl}, max_tokens: 96}
   benchmarks:
