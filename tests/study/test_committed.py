@@ -11,7 +11,6 @@ import pytest
 
 from rayflow.config import load_config
 from rayflow.config.study import StudyConfig
-from rayflow.models.resolve import DEMONSTRATION, DEMONSTRATION_ID
 from rayflow.study.drawings import plane
 from rayflow.study.page import StudyResults, restored, write
 
@@ -33,9 +32,6 @@ def test_every_row_is_measured_with_every_seed(found):
 def test_its_configuration_is_the_shipped_one(found, monkeypatch):
     monkeypatch.chdir(ROOT)
     shipped = load_config(ROOT / "jobs" / "configs" / "study" / f"{found.config.name}.yaml", [], StudyConfig)
-    if shipped.model == DEMONSTRATION_ID and found.config.model.endswith(f"/models/{DEMONSTRATION}"):
-        assert "dequantized from 4 bits" in (FOLDER / "README.md").read_text()
-        shipped = shipped.model_copy(update={"model": found.config.model})
     assert found.config.model_dump(exclude={"runs_dir"}) == shipped.model_dump(exclude={"runs_dir"})
 
 

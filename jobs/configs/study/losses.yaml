@@ -26,21 +26,10 @@ rows:
       train.loss:
         kind: weighted_sum
         parts: [{loss: {kind: sigmoid_norm, gamma: 0.5}}, {loss: chosen_likelihood, weight: 1}]
-  noise:
-    title: DPO, label noise
-    group: sft
-    settings: {train.loss: {kind: sigmoid_norm, gamma: 0.5, noise: 0.1}}
-  soft:
-    title: DPO, soft labels
-    group: sft
-    settings: {train.loss: {kind: sigmoid_norm, gamma: 0.5, label_temperature: 0.25}}
   apo-zero:
     title: APO-zero
     group: sft
     settings: {train.loss: {kind: apo_zero, gamma: 0.5}}
-  apo-unpaired:
-    title: APO-zero, unpaired
-    settings: {pair: none, train.loss: {kind: apo_zero, gamma: 0.5, good_above: 0.05}}   # what VADER calls positive
   ipo:
     title: IPO
     group: sft
@@ -48,9 +37,6 @@ rows:
   qrpo:
     title: QRPO, gamma 0.003
     settings: {pair: none, train.loss: {kind: qrpo, gamma: 0.003}}
-  qrpo-large:
-    title: QRPO, gamma 0.3
-    settings: {pair: none, train.loss: {kind: qrpo, gamma: 0.3}}
   nca:
     title: NCA
     settings: {pair: none, train.loss: {kind: nca, gamma: 0.5, beta: 0.25}}
@@ -61,4 +47,4 @@ rows:
 tables:
   losses:
     title: Losses on the same samples
-    rows: [dpo, lora, per-token, likelihood, noise, soft, apo-zero, apo-unpaired, ipo, qrpo, qrpo-large, nca, info-nca]
+    rows: [dpo, lora, per-token, likelihood, apo-zero, ipo, qrpo, nca, info-nca]
