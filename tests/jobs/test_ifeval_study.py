@@ -15,6 +15,7 @@ from rayflow import job
 from rayflow.config import load_config
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.options import build
+from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.rounds import checked_rounds
 from rayflow.rewards.base import scored
 from rayflow.sources.read import read_row
@@ -46,11 +47,13 @@ def test_the_untrained_prompts_are_the_generators_and_have_the_held_out_kinds():
     assert kinds == dict.fromkeys(runpy.run_path(str(STUDY / "score.py"))["HELD_OUT"], 100)
 
 
-def test_an_average_is_measured_like_the_trained_model():
+def test_the_jobs_model_is_measured_as_in_the_job():
     measured, run = (
         load_config(STUDY / "measure.yaml", [], EvaluateConfig),
         load_config(STUDY / "ifeval.yaml"),
     )
+    trained = build_run_plan(run).artifacts["train"].folder / "model"
+    assert Path(measured.policy.model).resolve() == trained.resolve()
     assert (measured.model, measured.sample.engine) == (run.model, run.policy_engine)
     assert {each.name: each.max_tokens for each in measured.benchmarks} == {
         each.name: each.max_tokens for each in run.evaluate.benchmarks

@@ -6,6 +6,7 @@ model: HuggingFaceTB/SmolLM2-135M-Instruct
 
 prompts:
   train: {path: &prompts jobs/studies/ifeval/train.jsonl}
+  validation: {path: jobs/prompts/constraints-validation.jsonl}
 
 sample:
   seed: 1
@@ -32,8 +33,10 @@ train:
   stay_close: 2
   precision: float32
   checkpoint_every_steps: 0
+  choose: {scales: [0.5], limits: {max_drift: 0.02}}    # the whole adapter is within the default limit, and does harm
 
 evaluate:
+  temperature: 0
   engine: {kind: vllm, dtype: float32, max_model_len: 2048, kv_cache_gib: 5}
   drift: {prompts: {path: jobs/studies/ifeval/ordinary.jsonl}, max_tokens: 96}
   benchmarks:

@@ -1,7 +1,7 @@
 # The gain and the damage of any model. The prompts are MT-Bench's first turns, which have no verifiable constraints.
 name: ifeval-measured
 model: HuggingFaceTB/SmolLM2-135M-Instruct
-policy: {model: runs/half}
+policy: {model: runs/ifeval/15-train/model}
 
 prompts: {path: question.jsonl, hash_range: [0, 0.5]}
 sample:
