@@ -193,7 +193,7 @@ def drawing(met: Mapping[str, Mapping[str, list[bool]]]) -> str:
     bottom, blue, orange = top + step * len(names), "#2a6fbb", "#d9620f"
     parts = [
         f'<rect width="100%" height="100%" fill="#fff"/><text x="12" y="22" font-size="14">IFEval instructions met, '
-        f'<tspan fill="{blue}">○ before</tspan> and <tspan fill="{orange}">● after</tspan> training</text>'
+        f'<tspan fill="{blue}">○ before</tspan> and <tspan fill="{orange}">● after</tspan> (the whole adapter)</text>'
     ]
     for percent in range(0, 101, 25):
         x = left + width * percent / 100
@@ -227,7 +227,7 @@ def tradeoff(verdicts: Mapping[str, Verdicts]) -> str:
     styles = {
         "before": ("before", "#000"),
         "half": ("half the adapter", "#2a6fbb"),
-        "seed": ("own samples", "#d9620f"),
+        "seed": ("the whole adapter", "#d9620f"),
         "teacher": ("teacher", "#777"),
     }
     legend = "".join(
