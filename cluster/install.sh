@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Sets up rayflow in a virtual environment: cluster/install.sh cpu|gpu [DIRECTORY, default .venv] [--no-tests]
-# --no-tests skips the packages that only the tests need, as the images do.
-# Does nothing if the environment already holds what the project's requirements ask for, which are taken at the
-# versions that the tests run on (cluster/constraints.txt).
+# --no-tests skips the packages that only the tests need, as the quickstart and the images do.
+# uv installs the versions of cluster/locks, from the indexes that pip is set to use. A second call installs nothing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-extras=demo,test
+all_extras=demo,test
+extras="$all_extras"
 arguments=()
 for argument in "$@"; do
   case "$argument" in
@@ -17,6 +17,13 @@ done
 flavour="${arguments[0]:-cpu}"
 venv="${arguments[1]:-.venv}"
 python="${PYTHON:-python3}"
+lock="cluster/locks/$flavour.txt"
+options=(--constraints "$lock" --build-constraints "$lock")
+case "$flavour" in
+  cpu) options+=(--cpu-torch --requirements cluster/cpu/requirements.txt) ;;
+  gpu) ;;
+  *) echo "Unknown flavour '$flavour': cpu or gpu" >&2; exit 1 ;;
+esac
 
 "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
   echo "rayflow needs Python 3.11 or newer; $("$python" --version) is too old. Set PYTHON=/path/to/python3.11" >&2
@@ -33,26 +40,22 @@ command -v c++ >/dev/null || command -v g++ >/dev/null || {
 
 stamp="$venv/.rayflow-$flavour"
 other="$([ "$flavour" = gpu ] && echo cpu || echo gpu)"
-# pip would keep the other build's PyTorch, whose version is the same, and lay one vLLM over the other.
+# The installer would keep the other build's PyTorch, whose version is the same, and lay one vLLM over the other.
 [ ! -e "$venv/.rayflow-$other" ] || {
   echo "$venv holds the $other build. Use a second environment: bash cluster/install.sh $flavour .venv-$flavour" >&2
   exit 1
 }
-wanted="$(cat pyproject.toml cluster/constraints.txt cluster/cpu/requirements.txt | cksum) $extras"
-if [ "$(cat "$stamp" 2>/dev/null)" = "$wanted" ]; then
-  exit 0
+checksum="$(cat pyproject.toml "$lock" cluster/cpu/requirements.txt | cksum)"
+installed="$(cat "$stamp" 2>/dev/null || true)"
+if [ "$installed" != "$checksum $extras" ] && [ "$installed" != "$checksum $all_extras" ]; then
+  echo "Set-up 1/2: creating $venv, with the installer uv." >&2
+  [ -x "$venv/bin/python" ] || "$python" -m venv "$venv"
+  "$venv/bin/python" -m pip install --quiet --disable-pip-version-check "$(grep '^uv==' "$lock")"
+  echo "Set-up 2/2: installing the $flavour build (several GB), then compiling its bytecode." >&2
+  # Without bytecode, every worker would compile PyTorch and vLLM wherever Python may not write any.
+  "$venv/bin/python" cluster/run_uv.py pip install --python "$venv/bin/python" --compile-bytecode \
+    "${options[@]}" --editable ".[$flavour,$extras]"
+  echo "$checksum $extras" > "$stamp"
+  echo "Set-up took $SECONDS s." >&2
 fi
-echo "Setting up $venv ($flavour); about two minutes and 4 GB the first time." >&2
-[ -x "$venv/bin/python" ] || "$python" -m venv "$venv"
-pip=("$venv/bin/python" -m pip)
-# PyTorch's CPU build is on its own index; PyPI's is for CUDA. An index of your own in pip's settings is left alone.
-case "$flavour $("${pip[@]}" config list)" in
-  gpu* | *index-url* | *find-links*) ;;
-  *) export PIP_EXTRA_INDEX_URL=https://download.pytorch.org/whl/cpu ;;
-esac
-case "$flavour" in
-  cpu) "${pip[@]}" install --quiet -c cluster/constraints.txt -r cluster/cpu/requirements.txt -e ".[cpu,$extras]" ;;
-  gpu) "${pip[@]}" install --quiet -c cluster/constraints.txt -e ".[gpu,$extras]" ;;
-  *) echo "Unknown flavour '$flavour': cpu or gpu" >&2; exit 1 ;;
-esac
-echo "$wanted" > "$stamp"
+"$venv/bin/python" -m compileall -qq rayflow || true  # the checkout may be read-only

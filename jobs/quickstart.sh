@@ -14,5 +14,5 @@ elif [ ! -e .venv/.rayflow-cpu ] && nvidia-smi --query-gpu=driver_version,comput
   awk -F, '$1 + 0 < 580 || $2 + 0 < 8 { old = 1 } END { exit old || !NR }'; then
   build=gpu
 fi
-bash cluster/install.sh "$build" "$venv"
+bash cluster/install.sh "$build" "$venv" --no-tests
 exec "$venv/bin/rayflow" quickstart "$@"

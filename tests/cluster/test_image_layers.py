@@ -1,6 +1,6 @@
 """The images' install steps, each run on exactly the files that the layers before it have copied.
 
-pip builds and installs what is local. The dependencies are this environment's, so no index is asked.
+uv builds and installs what is local. The dependencies are this environment's, so no index is asked.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ OFFLINE = {
     "PIP_NO_DEPS": "1",
     "PIP_NO_INDEX": "1",
     "PIP_NO_BUILD_ISOLATION": "0",  # pip reads it as the value of build isolation
+    "UV_NO_BUILD_ISOLATION": "1",
     "PIP_DISABLE_PIP_VERSION_CHECK": "1",
     "PIP_NO_CACHE_DIR": "1",
 }
@@ -97,14 +98,16 @@ def test_images_get_every_feature_and_no_test_package(flavour: str, tmp_path: Pa
     def installed(*options: str) -> set[str]:
         python = tmp_path / "bin" / "python"
         python.parent.mkdir(exist_ok=True)
-        python.write_text(f'#!/bin/sh\necho "$*" > {tmp_path}/arguments\n')
+        python.write_text(f'#!/bin/sh\necho "$*" >> {tmp_path}/arguments\n')
         python.chmod(0o755)
         command = ["bash", ROOT / "cluster/install.sh", flavour, tmp_path, *options]
         subprocess.run(command, check=True, capture_output=True)
-        return packages_of(re.search(r"-e \.\[(.*)\]", (tmp_path / "arguments").read_text())[1])
+        return packages_of(re.findall(r"--editable \.\[(.*)\]", (tmp_path / "arguments").read_text())[-1])
 
     assert f"install.sh {flavour} --no-tests" in (ROOT / f"cluster/Dockerfile.{flavour}").read_text()
-    for_tests = {"pytest", "moto", "mypy", "ruff", "hypothesis", "playwright", "trl"}
+    for_tests = {"pytest", "moto", "mypy", "ruff", "hypothesis", "playwright", "sphinx", "trl"}
     in_image = installed("--no-tests")
     assert not in_image & for_tests and {"ray", "deltalake", "obstore", "duckdb", "tensorboardX"} <= in_image
     assert for_tests | in_image <= installed()  # what tests/run.sh calls
+    installed("--no-tests"), installed()
+    assert (tmp_path / "arguments").read_text().count("--editable") == 2, "the two commands can take turns"

@@ -42,7 +42,7 @@ SIZINGS = {
         tensor_parallel=4,
         cpus_per_gpu=10,
         name="other",
-        head_image="registry.example.com/rayflow:0.4.0-cpu",
+        head_image="registry.example.com/rayflow:0.5.0-cpu",
         storage_class="nfs",
         redis_address="redis:6379",
         node_selector={"pool": "gpu"},
@@ -58,13 +58,15 @@ SIZINGS = {
     ),
 }
 MANIFESTS = ("storage", "config", "network-policy", "raycluster", "rayjob", "cronjob", "raycronjob", "ray-up")
+_texts: dict[str, dict[str, str]] = {}
 
 
 def rendered(options: ClusterOptions) -> dict[str, Any]:
     """Each file's content by its name without the suffix; a list where it holds several objects."""
+    if repr(options) not in _texts:
+        _texts[repr(options)] = render(options, ("kubernetes", "ray-up"))
     found = {
-        name: list(yaml.safe_load_all(text))
-        for name, text in render(options, ("kubernetes", "ray-up")).items()
+        name: list(yaml.load_all(text, yaml.CSafeLoader)) for name, text in _texts[repr(options)].items()
     }
     return {name.removesuffix(".yaml"): each if len(each) > 1 else each[0] for name, each in found.items()}
 
