@@ -505,6 +505,14 @@ class TopLogprobs(Row):
 
 
 @dataclass(frozen=True, kw_only=True)
+class Tokens(Row):
+    """View: what a forward pass over all responses reads."""
+
+    prompt_token_ids: Int32s
+    token_ids: tuple[Int32s, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
 class StartResponse(TopLogprobs):
     """View: the starting model's response to an ordinary prompt, with its distributions."""
 

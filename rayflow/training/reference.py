@@ -7,7 +7,9 @@ from typing import Any
 
 import numpy as np
 
+from rayflow.core.rows import StartResponse
 from rayflow.errors import StageError
+from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.training.pack import Branches, Layout, first_equal, lengths_of, pack
 
 
@@ -34,6 +36,7 @@ class ReferenceScorer:
         self.micro_batch_tokens = micro_batch_tokens
         self.share_prompt = share_prompt
 
+    @rare_garbage_collection()
     def setup(self) -> None:
         """Load the model, to the GPU where there is one, or spread over several where one has no room.
 
@@ -77,6 +80,19 @@ class ReferenceScorer:
             for index, values in zip(batch.groups, found, strict=True):
                 results[asked[index]][slice(None) if batch.part is None else list(batch.part)] = values
         return [values[places] for values, (_, places) in zip(results, copies, strict=True)]
+
+    def top_logprobs(self, group: Branches) -> tuple[np.ndarray, np.ndarray]:
+        """`kl.top_logprobs` before each response token: ids [n, k] int32 and log-probabilities [n, k + 1] float32."""
+        from rayflow.training.kl import top_logprobs
+
+        token_ids, logprobs = top_logprobs(self._scorer.logits(pack([group], shared=False).to(self.device)))
+        return token_ids.int().cpu().numpy(), logprobs.cpu().numpy()
+
+    def summed_kl(self, row: StartResponse) -> float:
+        """KL(start || this model) in nats, summed over the tokens of the starting model's response."""
+        from rayflow.training.kl import kl_batch
+
+        return float(self._scorer(kl_batch(row).to(self.device)))
 
     def _forward(self, groups: list[Branches], shared: bool) -> list[np.ndarray]:
         import torch

@@ -14,7 +14,7 @@ from rich.console import Console
 from rayflow import job
 from rayflow.config import RunConfig, load_config
 from rayflow.config.evaluate import EvaluateConfig
-from rayflow.core.rows import Candidates, Diversity, ExactLogprobs, SideBySideVerdicts, Verdict
+from rayflow.core.rows import Candidates, Diversity, ExactLogprobs, SideBySideVerdicts, Tokens, Verdict
 from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError
 from rayflow.evaluation.diversity import diversity
 from rayflow.judges.template import load_template
@@ -22,7 +22,6 @@ from rayflow.pipeline.plans.evaluation import evaluation_config
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages.base import read_rows
-from rayflow.pipeline.stages.reference import Tokens
 from rayflow.pipeline.stages.sample import SampleStage
 from tests.conftest import build_tiny_model
 from tests.engines.conftest import forward_logprobs  # noqa: F401

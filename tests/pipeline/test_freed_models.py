@@ -113,7 +113,7 @@ def test_every_step_ends_without_a_model(kind, rewards, alive, settings, tiny_mo
     monkeypatch.setattr(LocalRunner, "train", training)
     run(settings, tiny_model, tmp_path, rewards[kind], **(PAIRS if kind == "classifier" else {}))
     assert {"sample", "score", "train", "eval-sample-policy"} <= after.keys()
-    assert kind != "classifier" or {"reference", "drift-logprobs"} <= after.keys()
+    assert kind != "classifier" or {"reference", "drift-logprobs", "drift-kl"} <= after.keys()
     assert not any(after.values()), after
 
 

@@ -18,6 +18,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardWorker
+from rayflow.training.reference import ReferenceScorer
 from tests.pipeline.helpers import DATA_STAGES, tables
 
 BASELINE = ("eval-prompts", "eval-sample-sft", "eval-score-sft")
@@ -94,3 +95,39 @@ def test_a_killed_stream_goes_on_with_what_its_guest_lacks(
     go(before_training(plan.config))
     assert len(done) == len(set(done)) and ("eval-sample-sft", 1) in done
     assert tables(plan) == tables(whole)
+
+
+def test_the_samplers_engine_serves_every_baseline_when_it_is_the_reference(evaluated, tiny_model):
+    benchmark = {"name": "ifeval", "path": "jobs/prompts/instructions-eval.jsonl", "max_tokens": 8}
+    changes = {
+        "model": tiny_model,
+        "sample": {"engine": "vllm"},
+        "reference": {"source": "sampler"},
+        "evaluate": {"benchmarks": [benchmark]},
+    }
+    stages = build_run_plan(RunConfig.model_validate(evaluated | changes)).stages
+    for name in ("eval-sample-sft", "bench-ifeval-sample-baseline", "drift-sample-start"):
+        assert stages["sample"].serves(stages[name]), name
+    assert stages["eval-sample-policy"].engine_options == stages["eval-sample-sft"].engine_options
+
+
+def test_the_reference_pass_lends_its_model_to_drift(evaluated, tiny_model, monkeypatch):
+    loaded, setup = [], ReferenceScorer.setup
+    monkeypatch.setattr(ReferenceScorer, "setup", lambda self: (loaded.append(self.model_name), setup(self)))
+
+    def distributions(precision):
+        loaded.clear()
+        changes = {
+            "name": precision,
+            "model": tiny_model,
+            "reference": {"precision": precision},
+            "train": {"precision": "float32", "stay_close": 1},
+            "evaluate": {"drift": {"max_tokens": 4, "prompts": evaluated["prompts"]["evaluation"]}},
+        }
+        plan = build_run_plan(RunConfig.model_validate(evaluated | changes))
+        go(plan)
+        stored = tables(plan)
+        return loaded.count(tiny_model), [stored["stay-logprobs"], stored["drift-logprobs"]]
+
+    (num_shared, shared), (num_apart, apart) = distributions("float32"), distributions("bfloat16")
+    assert (num_shared, num_apart) == (1, 2) and shared == apart and all(shared)

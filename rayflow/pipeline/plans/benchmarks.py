@@ -16,6 +16,7 @@ from rayflow.core.options import KindOptions
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.method import Method
+from rayflow.pipeline.plans.samplers import with_head_dtype
 from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.benchmark import (
     BenchmarkPromptStage,
@@ -121,7 +122,9 @@ def _sample(
     config: RunConfig | EvaluateConfig, benchmark: BenchmarkOptions, side: str, model: str
 ) -> SampleStage:
     prompts, name, _ = _side(benchmark, side)
-    engine = config.policy_engine if isinstance(config, RunConfig) else config.sample.engine
+    engine = config.sample.engine
+    if isinstance(config, RunConfig):
+        engine = with_head_dtype(config, config.policy_engine)
     stage = SampleStage(
         name=name,
         inputs=(prompts,),

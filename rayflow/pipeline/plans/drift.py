@@ -5,6 +5,7 @@ from __future__ import annotations
 from rayflow.config import PoolOptions, PromptSource, RunConfig
 from rayflow.engines.base import SamplingOptions, engine_needs
 from rayflow.models.resolve import resolve_model
+from rayflow.pipeline.plans.samplers import with_head_dtype
 from rayflow.pipeline.stages import drift
 from rayflow.pipeline.stages.base import Step
 from rayflow.pipeline.stages.drift import BundledPromptStage, KlStage, TopLogprobsStage
@@ -69,7 +70,7 @@ def _pool(config: RunConfig) -> PoolOptions:
 
 
 def _sample(config: RunConfig, name: str, inputs: tuple[str, ...], model: str) -> SampleStage:
-    options, engine = config.evaluate.drift, config.policy_engine
+    options, engine = config.evaluate.drift, with_head_dtype(config, config.policy_engine)
     assert options is not None
     max_tokens = min(options.max_tokens, (engine_needs(engine).max_model_len or 2**31) // 2)
     return SampleStage(

@@ -20,7 +20,7 @@ from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import benchmark_steps, training_source
 from rayflow.pipeline.plans.drift import STAY_STAGES, drift_start, policy_steps, start_steps
-from rayflow.pipeline.plans.samplers import sampling_seed_of, training_samplers
+from rayflow.pipeline.plans.samplers import sampling_seed_of, training_samplers, with_head_dtype
 from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.beta import BetaStage
 from rayflow.pipeline.stages.encode import EncodeStage, EncodeTargetStage
@@ -499,7 +499,7 @@ def sample_stage(
         name=name,
         inputs=inputs,
         model=model,
-        engine_options=config.policy_engine,
+        engine_options=with_head_dtype(config, config.policy_engine),
         sampling=sampling,
         seed=sampling_seed_of(config),
         pool=config.compute.sample,

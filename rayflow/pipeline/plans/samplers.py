@@ -81,7 +81,7 @@ def _of_models(config: RunConfig) -> list[ShardStage]:
     sample, policy = config.sample, resolve_model(config.model)
     model = resolve_model(sample.model or policy)
     common: dict[str, Any] = {
-        "engine_options": _engine_of_reference(config),
+        "engine_options": with_head_dtype(config, sample.engine),
         "sampling": sample.drawing(),
         "seed": sampling_seed_of(config),
         "pool": config.compute.sample,
@@ -108,9 +108,11 @@ def _of_models(config: RunConfig) -> list[ShardStage]:
     return [stronger, weaker]
 
 
-def _engine_of_reference(config: RunConfig) -> KindOptions:
-    """The sampler's engine, as exact as a trainer where its log-probabilities are the reference's."""
-    engine = config.sample.engine
+def with_head_dtype(config: RunConfig, engine: KindOptions) -> KindOptions:
+    """An engine of the run, as exact as a trainer where the sampler's log-probabilities are the reference's.
+
+    That holds for evaluations too. The baseline then shares the sampler's engine, and both sides are computed alike.
+    """
     if config.reference.source == "sampler" and getattr(engine, "head_dtype", "") is None:
         return engine.model_copy(update={"head_dtype": "float32"})
     return engine

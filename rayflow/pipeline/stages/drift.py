@@ -9,11 +9,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from rayflow.core.rows import Row, SampledResponses, StartResponse, SummedKl, TopLogprobs
+from rayflow.core.rows import Row, SampledResponses, StartResponse, SummedKl, Tokens, TopLogprobs
 from rayflow.evaluation.drift import Drift, drift
 from rayflow.pipeline.stages.base import Resources, ShardStage, read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
-from rayflow.pipeline.stages.reference import Tokens
 from rayflow.runtime.activity import counted_call
 from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.training.options import Precision
@@ -56,33 +55,39 @@ class TopLogprobsStage(ShardStage):
 
     def setup(self) -> None:
         """Load the model."""
-        from rayflow.models.device_map import place
-        from rayflow.models.loading import load_model
-        from rayflow.training.scorers import ResponseScorer
+        from rayflow.training.reference import ReferenceScorer
 
-        model = load_model(self.model, self.precision)
-        self._scorer: Any = ResponseScorer(model).eval().requires_grad_(False)
-        self._device = place(model)
+        scorer = ReferenceScorer(self.model, self.precision)
+        scorer.setup()
+        self.get_scorer: Any = lambda: scorer
+
+    def serves(self, other: ShardStage) -> bool:
+        """`stay_close` and the measurement of drift read the same starting model."""
+        if not isinstance(other, TopLogprobsStage):
+            return False
+        return (other.model, other.precision, other.pool) == (self.model, self.precision, self.pool)
+
+    def lend(self, other: TopLogprobsStage) -> None:
+        """Lend the model."""
+        other.get_scorer = self.get_scorer
 
     async def process(self, rows: Sequence[Any]) -> Sequence[Row]:
         """Row by row: each has logits for the whole vocabulary."""
         return [counted_call(self._one, row) for row in rows]
 
     def _one(self, row: Any) -> Row:
-        from rayflow.training.kl import top_logprobs
-        from rayflow.training.pack import pack
-
-        batch = pack([(row.prompt_token_ids, row.token_ids)], shared=False).to(self._device)
-        token_ids, logprobs = top_logprobs(self._scorer.logits(batch))
+        token_ids, logprobs = self.get_scorer().top_logprobs((row.prompt_token_ids, row.token_ids))
         return TopLogprobs(
-            prompt_id=row.prompt_id,
-            top_token_ids=token_ids.flatten().int().cpu().numpy(),
-            top_logprobs=logprobs.flatten().cpu().numpy(),
+            prompt_id=row.prompt_id, top_token_ids=token_ids.flatten(), top_logprobs=logprobs.flatten()
         )
 
     def close(self) -> None:
         """Drop the model."""
-        self._scorer = None
+        self.forget()
+
+    def forget(self) -> None:
+        """Drop the model, also one that was lent."""
+        self.get_scorer = None
 
 
 class KlStage(TopLogprobsStage):
@@ -92,9 +97,7 @@ class KlStage(TopLogprobsStage):
     writes = SummedKl
 
     def _one(self, row: StartResponse) -> SummedKl:
-        from rayflow.training.kl import kl_batch
-
-        nats = float(self._scorer(kl_batch(row).to(self._device)))
+        nats = self.get_scorer().summed_kl(row)
         return SummedKl(prompt_id=row.prompt_id, nats=max(0.0, nats))
 
 

@@ -13,13 +13,14 @@ import numpy as np
 
 from rayflow.config import ReferenceOptions
 from rayflow.config.evaluate import DivergenceOptions
-from rayflow.core.rows import ExactLogprobs, Failure, Reference, Row
+from rayflow.core.rows import ExactLogprobs, Failure, Reference, Row, Tokens
 from rayflow.core.schema import view
 from rayflow.core.seeds import in_share
 from rayflow.errors import ConfigError, DataError, ModelError
 from rayflow.models.resolve import load_tokenizer
 from rayflow.pipeline.checks.models import check_whole
 from rayflow.pipeline.stages.base import CheckContext, Resources, ShardStage, failure_of
+from rayflow.pipeline.stages.drift import TopLogprobsStage
 from rayflow.runtime.hardware import gpu_to_itself
 
 
@@ -114,6 +115,16 @@ class ReferenceStage(ShardStage):
         """Nothing yet: under "sampler" most workers never need the model."""
         self._scorer: Any = None
 
+    def serves(self, other: ShardStage) -> bool:
+        """The reference model is usually the one from which drift is measured."""
+        if not isinstance(other, TopLogprobsStage) or (other.num_gpus and not self.num_gpus):
+            return False
+        return (other.model, other.precision) == (self.model, self.options.precision)
+
+    def lend(self, other: TopLogprobsStage) -> None:
+        """Lend the model, which is still loaded at its first use."""
+        other.get_scorer = self._loaded
+
     async def process(self, rows: Sequence[Any]) -> Sequence[Reference | Failure]:
         """The reference's log-probabilities, recomputed or the sampler's; the difference where both are known."""
         checked = [row for row in rows if self._is_recomputed(row)]
@@ -181,14 +192,6 @@ class ReferenceStage(ShardStage):
     def close(self) -> None:
         """Drop the model."""
         self._scorer = None
-
-
-@dataclass(frozen=True, kw_only=True)
-class Tokens(Row):
-    """View: what the pass reads."""
-
-    prompt_token_ids: np.ndarray
-    token_ids: tuple[np.ndarray, ...]
 
 
 @dataclass(kw_only=True)

@@ -55,6 +55,7 @@ from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.redaction import redact_streams
 from rayflow.runtime.hardware import compute_on_all_cores, cores_to_share, gpu_to_itself, hide_gpus
 from rayflow.runtime.hidden_packages import hide_broken_packages
+from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.runtime.secrets import unseal
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.log_file import LogFile
@@ -91,7 +92,7 @@ class ShardActor:
         self._worker, self._alone = worker, alone
         self._behind = leaves_cores_to_others(worker.stage.pool) and not worker.stage.only_waits
         try:
-            with gpu_to_itself(worker.stage.pool.num_gpus):
+            with gpu_to_itself(worker.stage.pool.num_gpus), rare_garbage_collection():
                 worker.setup()
         except REFUSALS as error:
             # It would be the same in every further try: the first shard says so, and ends the run.

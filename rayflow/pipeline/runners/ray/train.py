@@ -13,6 +13,7 @@ fit on. Those in a bucket are `BucketStore`'s: Ray Train would reach it with ano
 from __future__ import annotations
 
 import contextlib
+import gc
 import logging
 import os
 import signal
@@ -56,6 +57,7 @@ from rayflow.pipeline.runners.ray.nodes import (
 from rayflow.redaction import redact_streams
 from rayflow.runtime.hardware import NO_GPUS, compute_on_all_cores
 from rayflow.runtime.hidden_packages import hide_broken_packages
+from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.runtime.secrets import unseal
 from rayflow.runtime.threads import every
 from rayflow.storage.bucket.path import Bucket
@@ -224,9 +226,13 @@ def _worker(config: dict[str, Any]) -> None:
     import ray.train
 
     hide_broken_packages()
-    from rayflow.training.backends.deepspeed import DeepSpeedBackend, logs_to
-    from rayflow.training.loop import train
+    with rare_garbage_collection():
+        from rayflow.training.backends.deepspeed import DeepSpeedBackend, import_deepspeed, logs_to
+        from rayflow.training.loop import train
 
+        import_deepspeed()
+        # DeepSpeed collects garbage several times while it starts, which would visit all imported modules.
+        gc.freeze()
     work_in(config["folder"])
     unseal()  # a reward that chooses the checkpoint may need a token
     redact_streams()  # until the process ends
