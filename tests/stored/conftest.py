@@ -9,6 +9,7 @@ import sqlite3
 import sys
 import tarfile
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -19,13 +20,14 @@ from typer.testing import CliRunner
 from rayflow.cli.app import app
 from rayflow.pipeline.plans.stored import open_any
 from rayflow.pipeline.run_dir import last_round
+from rayflow.storage.lock import folder_lock
 from tests.pipeline.helpers import tables
 from tests.stored.make import MADE_IN
 
 HERE = Path(__file__).parent
 VERSIONS = sorted(path.stem for path in HERE.glob("*.json"))
 """The released versions, by their commits."""
-NEWEST = "b232e47e"
+NEWEST = "1720bd38"
 _TEXTS = {".json", ".jsonl", ".yaml", ".txt", ".log"}
 
 
@@ -33,6 +35,10 @@ def since(*earlier: str) -> list[Any]:
     """The versions but these, as parameters. The quick tests take the newest, and CI takes all."""
     later = [each for each in VERSIONS if each not in earlier]
     return [pytest.param(each, marks=() if each == NEWEST else pytest.mark.long) for each in later]
+
+
+newest_only = pytest.mark.parametrize("user", [NEWEST], indirect=True)
+"""For a test that needs some stored directory, and checks nothing that depends on its version."""
 
 
 class User:
@@ -84,6 +90,8 @@ def user(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.Mon
     unpack(request.param, tmp_path)
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
+    # A killed run's lock is another machine's, which is watched for four heartbeats.
+    monkeypatch.setattr("rayflow.pipeline.run_dir.folder_lock", partial(folder_lock, beat_s=0.1))
     yield User(tmp_path)
-    for module in ("parts", "thinker", "guesser"):
+    for module in ("parts", "thinker", "guesser", "letters"):
         sys.modules.pop(module, None)

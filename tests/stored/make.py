@@ -6,6 +6,7 @@ named by the checkout's commit, and stay for good: COMMIT.tar.xz, the user's fol
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import shutil
@@ -29,6 +30,15 @@ MADE_IN = "made-in.txt"
 DAYS = ("2026-11-01", "2026-11-02", "2026-11-03")
 TEACHER_PORT = 29517
 """As in `scenario/sources.yaml`. It is fixed, because an endpoint's URL is part of the fingerprint."""
+INIT = ("--data", "tickets.csv", "--template", "Which team? {Subject}", "--answer", "Category")
+SMALL_TICKETS = (
+    "--set=model=../model",
+    "--set=sample.engine={kind: transformers, dtype: float32}",
+    "--set=train.precision=float32",
+    "--set=evaluate.drift.max_tokens=2",
+    "--set=compute.runner=local",
+)
+"""For the configuration that `init` writes."""
 
 
 class User:
@@ -78,6 +88,15 @@ def write_data(folder: Path) -> None:
     _write_lines(folder / "sums.jsonl", sums)
     for number, day in enumerate(DAYS):
         _write_lines(folder / f"{day}.jsonl", ({"prompt": f"story {number}.{i}"} for i in range(4)))
+        ratings = (
+            {"question": f"story {number + i}", "response": f"{text} {number}", "rating": rating}
+            for i in range(3)
+            for text, rating in (("a joy", 5 + number), ("so dull", 1 + number))
+        )
+        _write_lines(folder / f"rated-{day}.jsonl", ratings)
+    _write_lines(folder / "stories.jsonl", ({"prompt": f"story {i}"} for i in range(20)))
+    tickets = (f"the {kind} {i},{kind}\n" for i in range(20) for kind in ("film", "play"))
+    (folder / "tickets.csv").write_text("Subject,Category\n" + "".join(tickets))
 
 
 def write_model(folder: Path) -> None:
@@ -174,6 +193,19 @@ def store_since_b232e47e(user: User) -> None:
         )
 
 
+def store_since_1720bd38(user: User) -> None:
+    """What the third release could not store."""
+    user.calls("run", "search.yaml")
+    # The first rate is trained and measured, and the second has its first checkpoint.
+    user.calls("run", "search.yaml", "--set", "name=killed-search", killed_at="logged:7")
+    for day in DAYS[:2]:
+        user.calls("refresh", "rated.yaml", "--date", day)
+    project = copy.copy(user)
+    project.folder = user.folder / "tickets"
+    user.calls("init", "tickets", *INIT)
+    project.calls("run", "run.yaml", *SMALL_TICKETS)
+
+
 def pack(folder: Path, archive: Path) -> None:
     """The folder in one file, without what the tests do not read."""
 
@@ -199,6 +231,7 @@ def main(checkout: str) -> None:
         store(user)
         store_since_3ebf7c1(user)
         store_since_b232e47e(user)
+        store_since_1720bd38(user)
         pack(folder, HERE / f"{name}.tar.xz")
     told = subprocess.run(
         [sys.executable, HERE / "describe.py"],

@@ -17,7 +17,7 @@ from rayflow.schedule import ledger
 from rayflow.selection.rejection import RejectionSampling
 from rayflow.storage import artifact
 from rayflow.storage.versions import Format
-from tests.stored.conftest import User
+from tests.stored.conftest import User, newest_only
 from tests.stored.test_folders import assert_all_stored
 
 FINISHED = Path("runs/finished")
@@ -31,6 +31,7 @@ class Config(RejectionSampling.Config):
 
 
 @pytest.mark.long
+@newest_only
 def test_new_settings_and_defaults_leave_what_is_stored(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RejectionSampling, "Config", Config)
     said = user.calls("run", "run.yaml")
@@ -47,6 +48,7 @@ def test_new_settings_and_defaults_leave_what_is_stored(user: User, monkeypatch:
     assert "stays" not in said and Path("runs/new/04-select/manifest.json").exists()
 
 
+@newest_only
 def test_a_stage_in_the_middle_of_the_plan_leaves_the_others(user: User) -> None:
     for path in sorted(FINISHED.glob("[0-9][0-9]-*"), reverse=True):
         if int(path.name[:2]) > 2:  # as if the version of the folder had had one more after the second
@@ -64,6 +66,7 @@ def test_a_stage_in_the_middle_of_the_plan_leaves_the_others(user: User) -> None
 
 
 @pytest.mark.long
+@newest_only
 def test_a_function_that_moved_is_the_same_reward(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("parts.py").rename("new_parts.py")
     monkeypatch.setitem(registry.MOVED, "parts:kind", "new_parts:kind")
@@ -72,6 +75,7 @@ def test_a_function_that_moved_is_the_same_reward(user: User, monkeypatch: pytes
     user.calls("run", "runs/killed-sampling", "--until", "select")
 
 
+@newest_only
 def test_an_older_format_of_stages_is_read(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
     def older(path: Path) -> None:
         data = json.loads(path.read_text())

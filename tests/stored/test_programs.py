@@ -18,7 +18,7 @@ from rayflow.cluster.sizing import ClusterOptions
 from rayflow.core.options import STORED
 from rayflow.core.registry import FAMILIES, resolve
 from tests.stored import describe
-from tests.stored.conftest import HERE, VERSIONS, User
+from tests.stored.conftest import HERE, VERSIONS, User, newest_only
 
 PROMISED = {
     "rayflow.core.options": "KindOptions Options",
@@ -74,6 +74,7 @@ def run_settings() -> dict[str, Any]:
     }
 
 
+@newest_only
 def test_parts_of_ones_own_make_a_policy(user: User) -> None:
     Path("own.yaml").write_text(yaml.safe_dump(run_settings()))
     user.calls("run", "own.yaml")
@@ -82,6 +83,7 @@ def test_parts_of_ones_own_make_a_policy(user: User) -> None:
     user.calls("select", "runs/own", "--name", "best", "--set", f"select={OWN}:Best")
 
 
+@newest_only
 def test_a_ranker_and_a_judge_of_ones_own_compare(user: User) -> None:
     settings = {
         "name": "compared",
