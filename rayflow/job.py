@@ -32,6 +32,7 @@ from rayflow.pipeline.placement import check_this_machine
 from rayflow.pipeline.plan import Plan, stages_of_parts
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_any, open_plan
+from rayflow.pipeline.progress.listing import StageListing
 from rayflow.pipeline.residency import MakeRunner, runners
 from rayflow.pipeline.retry.stages import rows_to_retry, say_retry
 from rayflow.pipeline.reuse import reselected
@@ -57,6 +58,7 @@ def run(
     only: str | None = None,
     until: str | None = None,
     retry_failed: bool = False,
+    listing: type[StageListing] = StageListing,
 ) -> None:
     """Run a plan and write its report, for every round.
 
@@ -67,12 +69,13 @@ def run(
         dry_run: only check, and print the plan of the first round.
         only, until: the one part to run, or the last one (see `plan`); the whole run if neither is given.
         retry_failed: try the failed rows again.
+        listing: how the stages of a run with one round are named on the console.
 
     Raises:
         RayflowError: see the stages.
     """
     with announced_job(config, console, dry_run) as announcement:
-        announcement.describe = _run(config, console, force, dry_run, only, until, retry_failed)
+        announcement.describe = _run(config, console, force, dry_run, only, until, retry_failed, listing)
 
 
 def _run(
@@ -83,6 +86,7 @@ def _run(
     only: str | None,
     until: str | None,
     retry_failed: bool,
+    listing: type[StageListing],
 ) -> Description | None:
     if not dry_run:
         ask_cluster(config.compute)
@@ -98,7 +102,9 @@ def _run(
         wanted = stages_of_parts(first, only, until)
         steps = [[stage for stage in step if wanted is None or stage.name in wanted] for step in first.steps]
         with runners(config, steps, console, dry_run) as runner:
-            return _run_once(first, console, force, dry_run, wanted, retry_failed, runner=runner)
+            return _run_once(
+                first, console, force, dry_run, wanted, retry_failed, runner=runner, listing=listing
+            )
     if only or until:
         raise ConfigError(
             f"--only and --until work on one round, and this configuration has {config.rounds.num}. Run all "
@@ -192,6 +198,7 @@ def _run_once(
     retry_failed: bool = False,
     shared: Collection[str] = (),
     runner: MakeRunner = make_runner,
+    listing: type[StageListing] = StageListing,
 ) -> Description | None:
     if dry_run:
         code = check_code(plan, force, only)
@@ -209,7 +216,8 @@ def _run_once(
         return None
     _say_name(plan, console)
     tracking = Tracking(plan, console)
-    Pipeline(plan, runner(plan.config), console, tracking.step).run(force, only, retry_failed, shared)
+    pipeline = Pipeline(plan, runner(plan.config), console, tracking.step, listing=listing)
+    pipeline.run(force, only, retry_failed, shared)
     page, lead = _report(plan, console)
     tracking.finish()
     return completed(page, lead, plan.config.root.glob(_MANIFESTS), plan.config.root / SUMMARY)

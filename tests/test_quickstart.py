@@ -116,9 +116,12 @@ def test_a_sentiment_run_on_the_earlier_directory_resumes_by_both_commands(tmp_p
     ]
     rayflow.run("jobs/configs/quickstart.yaml", [f"model={local}", *small], until="select", quiet=True)
     options = [part for setting in small for part in ("--set", setting)]
-    for command in (["run", "jobs/configs/quickstart.yaml"], ["quickstart"]):
+    for command, line in (
+        (["run", "jobs/configs/quickstart.yaml"], "sample 8 rows, stored"),
+        (["quickstart"], "1/5 sample 8 responses to each of 8 prompts, stored"),
+    ):
         done = CliRunner().invoke(app, [*command, *options, "--until", "select"], catch_exceptions=False)
-        assert done.exit_code == 0 and "sample 8 rows, stored" in " ".join(done.output.split()), done.output
+        assert done.exit_code == 0 and line in " ".join(done.output.split()), done.output
 
 
 def test_the_held_out_prompts_share_no_topic_or_wording_with_the_training_prompts():
@@ -190,11 +193,12 @@ def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(t
     environment = {name: value for name, value in os.environ.items() if name not in LEFT}
     settings = (
         f"runs_dir={tmp_path}",
-        "prompts.train.limit=8",
+        "prompts.train.limit=2",
+        "evaluate.drift.max_tokens=8",
         "prompts.evaluation.limit=8",
         "sample.num_candidates=16",
         f"evaluate.benchmarks=[{{name: ifeval, path: {ROOT}/jobs/prompts/instructions-eval.jsonl, limit: 3, "
-        "max_tokens: 32}]",
+        "max_tokens: 8}]",
     )
     done = subprocess.run(
         ["bash", ROOT / "jobs/quickstart.sh", *(part for each in settings for part in ("--set", each))],
@@ -206,6 +210,11 @@ def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(t
     assert "Drift on 16 ordinary prompts" in " ".join(done.stdout.split()) and "\n  After" in done.stdout
     assert "\nServe it: python -m vllm.entrypoints.openai.api_server " in done.stdout
     assert "Second opinion 'facts', on 8 prompts: Right responses: " in done.stdout
+    parts = re.findall(r"^✓ \S+ +(\w+)", done.stdout, re.MULTILINE)
+    assert parts == ["sample", "score", "select", "train", "evaluate"] and "eval-" not in done.stdout
+    actors = [path.stem.rpartition("-")[0] for path in tmp_path.glob("quickstart/logs/*.log")]
+    with_policy = sorted(name for name in actors if re.search("sample|reference|drift", name))
+    assert with_policy == ["drift-kl", "eval-sample-policy", "reference", "sample"]
     assert done.stderr == "", "nobody's messages but ours reach the terminal"
     summary = json.loads((tmp_path / "quickstart/summary.json").read_text(encoding="utf-8"))
     assert summary["evaluation"]["num_prompts"] == 8

@@ -58,10 +58,11 @@ def quickstart(
     Downloads both models from the Hub (360 MB), and writes to runs/quickstart. Run it again to resume.
     """
     from rayflow import job
+    from rayflow.pipeline.progress.listing import PartListing
     from rayflow.quickstart import quickstart_config
 
     config = quickstart_config(set_ or (), verifier)
-    job.run(config, console, force_stage or (), dry_run, only, until)
+    job.run(config, console, force_stage or (), dry_run, only, until, listing=PartListing)
 
 
 def init(

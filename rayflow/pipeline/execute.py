@@ -14,7 +14,7 @@ from itertools import pairwise
 from rich.console import Console
 
 from rayflow.config import JobConfig
-from rayflow.core.formatting import duration, verbatim
+from rayflow.core.formatting import verbatim
 from rayflow.endpoints.ledger import fold
 from rayflow.endpoints.scope import Account, charged_to
 from rayflow.errors import ArtifactError, StageError
@@ -26,6 +26,7 @@ from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
 from rayflow.pipeline.checks.spend import print_planned_calls, print_spent
 from rayflow.pipeline.estimates import store_estimates
 from rayflow.pipeline.plan import Plan, check_before, stored_stages
+from rayflow.pipeline.progress.listing import StageListing
 from rayflow.pipeline.progress.monitor import ProgressMonitor, stopwatch
 from rayflow.pipeline.progress.stage import StageCount, stream_counts
 from rayflow.pipeline.retry.failures import RowIds, count_of, failed_rows
@@ -52,6 +53,7 @@ class Pipeline:
         console: for the person who waits.
         on_step: told of the metrics of every optimizer step.
         paid_by: the directory of a finished job whose ledger and budget take this one's requests to endpoints.
+        listing: how stages are named on the console.
     """
 
     def __init__(
@@ -61,7 +63,9 @@ class Pipeline:
         console: Console,
         on_step: OnStep = lambda metrics: None,
         paid_by: Place | None = None,
+        listing: type[StageListing] = StageListing,
     ) -> None:
+        self._listing = listing(plan, console)
         self._paid_by = paid_by or plan.config.root
         self._on_step = on_step
         self._plan = plan
@@ -186,7 +190,7 @@ class Pipeline:
                 if not artifact.committed:
                     todo.append(stage)
                 elif stage.name not in self._listed:  # else it has run ahead, beside an earlier stage
-                    self._say("[dim]✓[/]", artifact.manifest(), "[dim]stored[/]")
+                    self._say(artifact.manifest(), was_stored=True)
             self._check_inputs(todo)
             if edits := edits_since(
                 code, (stage.name for stage in todo)
@@ -245,7 +249,8 @@ class Pipeline:
         """The stages of a stream that are not finished, over every shard that any of them lacks, and its guests'."""
         plan = self._plan
         begun = [self._begin(stages) for stages in streams]
-        monitor = ProgressMonitor(self._console, [count for stream in begun for count in stream.counts])
+        counts = [count for stream in begun for count in stream.counts]
+        monitor = ProgressMonitor(self._console, counts, label=self._listing.label)
         limit = plan.config.max_failed_fraction
         start = time.time()
         monitor.check(limit)  # rows that have just failed again: no model is loaded for the rest
@@ -260,7 +265,7 @@ class Pipeline:
         for stream in begun:
             for count, spent in zip(stream.counts, stream.earlier, strict=True):
                 seconds = spent + next(added)
-                self._say("[green]✓[/]", count.artifact.commit(start, seconds, tally=count.tally))
+                self._say(count.artifact.commit(start, seconds, tally=count.tally))
                 self._with_failures += [count.artifact.name] if count.failed else []
         self._discard_answers(stage for stages in streams for stage in stages)
 
@@ -297,7 +302,7 @@ class Pipeline:
             extra = stage.run(context)
             count = StageCount.of_all(artifact)
             count.check(plan.config.max_failed_fraction)
-        self._say("[green]✓[/]", artifact.commit(start, spent(), extra, count.tally))
+        self._say(artifact.commit(start, spent(), extra, count.tally))
         self._discard_answers([stage])
 
     def _run_inner(self, steps: Sequence[Step], folder: Place) -> dict[str, Artifact]:
@@ -316,15 +321,10 @@ class Pipeline:
                 inner._run_whole(todo[0])
         return artifacts
 
-    def _say(self, mark: str, manifest: Manifest, note: str = "") -> None:
-        if self._is_inner:
-            return
-        self._listed.add(manifest.name)
-        rows = f"{manifest.num_rows:,} rows" if manifest.num_rows else ""
-        failed = f"[yellow]{manifest.num_failed} failed or dropped[/]" if manifest.num_failed else ""
-        took = note or duration(manifest.seconds)
-        parts = ", ".join(part for part in (rows, failed, took) if part)
-        self._console.print(f"{mark} {manifest.name:<20} {parts}", highlight=False)
+    def _say(self, manifest: Manifest, was_stored: bool = False) -> None:
+        if not self._is_inner:
+            self._listed.add(manifest.name)
+            self._listing.finished(manifest, was_stored)
 
 
 @dataclass(frozen=True)

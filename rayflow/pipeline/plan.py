@@ -267,6 +267,11 @@ def stages_of_parts(plan: Plan, only: str | None = None, until: str | None = Non
     return [name for name in plan.needed([*ends, *before]) if name not in done]
 
 
+def parts_of(plan: Plan) -> dict[str, list[str]]:
+    """The stages of each part that the plan has, in order."""
+    return {part: stages_of_parts(plan, only=part) or [] for part in PARTS if _known(plan, part)}
+
+
 def _ends(plan: Plan, part: str) -> list[str]:
     if part not in PARTS:
         inside = [name for name, stages in PARTS.items() if part in stages]

@@ -48,17 +48,19 @@ class ProgressMonitor:
         counts: Sequence[StageCount],
         unit: str = "prompts",
         clock: Callable[[], float] = time.monotonic,
+        label: Callable[[str], str] = str,
     ) -> None:
-        self._console, self._clock = console, clock
+        self._console, self._clock, self._label = console, clock, label
         self._lock = threading.Lock()
         self._stages = [StageProgress(count, unit) for count in counts]
         self._earlier = COUNTERS.snapshot()
         HEARTBEATS.clear()
         self._first_line = math.inf
         self._bars = _bars(console)
-        self._tasks: list[TaskID] = [
-            self._bars.add_task(each.status.name, total=each.count.total, told="") for each in self._stages
-        ]
+        self._tasks: dict[str, TaskID] = {
+            name: self._bars.add_task(name, total=each.count.total, told="")
+            for name, each in self._shown().items()
+        }
         self._next_line = clock() + min(FIRST_LINE_SECONDS, LINE_SECONDS)
 
     @contextmanager
@@ -95,18 +97,31 @@ class ProgressMonitor:
                     each.count.refresh()
         pools, now = self._pools(), self._clock()
         before, is_next = None, True
-        for each, task in zip(self._stages, self._tasks, strict=True):
+        for each in self._stages:
             was_starting = each.status.state == "starting"
             each.update(pools.get(each.status.name), before if each.count.after else None, is_next, now)
             before, is_next = each.status, is_next and each.count.is_complete
-            self._bars.update(task, completed=each.status.done, told=each.status.pace())
             if was_starting and each.status.state == "running":
                 self._first_line = min(self._first_line, now + FIRST_LINE_SECONDS)
+        for name, each in self._shown().items():
+            status = each.status
+            self._bars.update(
+                self._tasks[name], total=status.total, completed=status.done, told=status.pace()
+            )
         if not self._console.is_terminal and now >= min(self._next_line, self._first_line):
             self._next_line = now + LINE_SECONDS
             if now >= self._first_line:  # an earlier line has no rate yet
                 self._first_line = math.inf
             self._print_line()
+
+    def _shown(self) -> dict[str, StageProgress]:
+        """The stage that each label stands for: its first unfinished one, or else its last."""
+        shown: dict[str, StageProgress] = {}
+        for each in self._stages:
+            name = self._label(each.status.name)
+            if name not in shown or shown[name].count.is_complete:
+                shown[name] = each
+        return shown
 
     def _pools(self) -> dict[str, PoolActivity]:
         """The activity since this monitor was made, of remote workers or else of this process."""
@@ -116,7 +131,8 @@ class ProgressMonitor:
 
     def _print_line(self) -> None:
         parts = []
-        for place, each in enumerate(self._stages):
+        for name, each in self._shown().items():
+            place = self._stages.index(each)
             status, feeder = each.status, each.count.after
             later = (other.status.state for other in self._stages[place + 1 :])
             if status.state == "starting" and "running" in later:  # it may wait for a guest's samples
@@ -124,7 +140,7 @@ class ProgressMonitor:
             keeps_up = feeder is not None and not feeder.is_complete and feeder.done == status.done
             if status.state in ("starting", "running") and not keeps_up:
                 pace = status.pace()
-                parts.append(f"{status.name} {status.done}/{status.total}" + (f" ({pace})" if pace else ""))
+                parts.append(f"{name} {status.done}/{status.total}" + (f" ({pace})" if pace else ""))
         if parts:
             self._console.print("  " + "; ".join(parts), highlight=False, soft_wrap=True)
 
