@@ -13,6 +13,7 @@ import yaml
 
 import rayflow
 from rayflow.config import RunConfig
+from rayflow.config.reference.json_schema import json_schema
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.training import metrics
 from tests.readme import GUIDES, ROOT, block
@@ -52,14 +53,34 @@ def test_the_examples_are_valid_configurations(text: str, plugins: Path) -> None
         assert "train" in build_run_plan(config).stages
 
 
+@cache
+def run_schema() -> dict:
+    return json_schema()
+
+
+def is_setting(path: list[str], schema: dict) -> bool:
+    """Whether a dotted key leads through the schema, in any kind of the plugins on its way."""
+    if not path:
+        return True
+    if "$ref" in schema:
+        return is_setting(path, run_schema()["definitions"][schema["$ref"].rpartition("/")[2]])
+    child = schema.get("properties", {}).get(path[0], schema.get("additionalProperties"))
+    if isinstance(child, dict) and is_setting(path[1:], child):
+        return True
+    branches = [each for key in ("anyOf", "oneOf", "allOf") for each in schema.get(key, ())]
+    branches += [schema[key] for key in ("then", "else") if key in schema]
+    return any(is_setting(path, each) for each in branches)
+
+
 @pytest.mark.parametrize("page", PAGES)
 def test_the_settings_that_a_page_names_exist(page: str) -> None:
-    reference = GUIDES[ROOT / "rayflow/config/REFERENCE.md"]
     blocks = "|".join(RunConfig.model_fields)
-    names = re.findall(rf"`(?:{blocks})\.([\w.]+)[`:]", GUIDES[ROOT / page])
+    names = re.findall(rf"`((?:{blocks})\.[\w.]+)[`:]", GUIDES[ROOT / page])
     assert names
-    for name in names:
-        assert re.search(rf"[`.]{name.rpartition('.')[2]}`", reference), name
+    schema = run_schema()["definitions"]["RunConfig"]
+    assert [name for name in (*names, "train.beta") if not is_setting(name.split("."), schema)] == [
+        "train.beta"
+    ]
 
 
 @cache

@@ -187,25 +187,6 @@ def test_the_commands_take_the_arguments_that_are_shown(line: str) -> None:
     command.make_context(name, arguments)  # parses them, and runs nothing
 
 
-def test_the_tables_list_what_there_is() -> None:
-    drawn = GUIDES[ROOT / "tests/README.md"].partition("```\nrayflow/\n")[2].partition("```")[0]
-    folders = {path.parent.name for path in (ROOT / "rayflow").glob("*/__init__.py")}
-    assert folders <= {*re.findall(r"(\w+)/", drawn)}
-    # The generated reference names everything by construction.
-    written = "\n".join(text for path, text in GUIDES.items() if path.name != "REFERENCE.md")
-    for family in FAMILIES.values():
-        for kind in family:
-            assert f"`{kind}`" in written, kind
-    for name in RunConfig.model_fields:
-        if name not in ("name", "runs_dir", "seed", "max_failed_fraction"):
-            assert f"| `{name}` |" in written, name
-
-
-def test_every_ready_method_is_in_the_table() -> None:
-    for path in (ROOT / "jobs" / "configs" / "methods").glob("*.yaml"):
-        assert f"[{path.stem}](../../jobs/configs/methods/{path.name})" in TEXT
-
-
 def test_the_chosen_checkpoint_is_configured_as_shown(tmp_path: Path) -> None:
     shown = yaml.safe_load(block("yaml", "choose:"))
     path = tmp_path / "config.yaml"

@@ -53,6 +53,7 @@ def vllm_logprobs(model: Path, groups: Any, dtype: str = "float32") -> Scored:
 
 
 def _score(model: str, groups: Any, dtype: str) -> Scored:
+    prepare_environment()  # the tests of training may have started the fork server
     os.environ |= {"VLLM_ENABLE_V1_MULTIPROCESSING": "0", "VLLM_CPU_OMP_THREADS_BIND": "nobind"}
     if find_spec("torchvision") is None:
         # They import torchvision, and a model that is given no image never calls them.

@@ -9,6 +9,7 @@ import pytest
 from rayflow.core.rows import Prompt
 from rayflow.engines.base import SamplingOptions, engine_needs
 from rayflow.engines.fake import ByteTokenizer, FakeEngine
+from rayflow.engines.fake_latency import decode_slowly
 from rayflow.errors import DataError
 from rayflow.models.chat.template import prompt_token_ids
 
@@ -104,11 +105,18 @@ async def test_bad_prompts_fail_alone() -> None:
     assert (await made.generate(ids("x" * 52), SAMPLING, seed=1)).responses
 
 
-async def test_latency_of_requests_in_flight_overlaps() -> None:
+async def test_latency_of_requests_in_flight_overlaps(monkeypatch) -> None:
+    waits = []
+    monkeypatch.setattr(
+        "rayflow.engines.fake.decode_slowly", lambda *arguments: waits.append(1) or decode_slowly(*arguments)
+    )
     made = engine(latency_seconds=0.2)
     start = time.perf_counter()
-    await asyncio.gather(*(made.generate(ids(), SAMPLING, seed=s) for s in range(10)))
-    assert 0.2 <= time.perf_counter() - start < 1.0
+    requests = [asyncio.create_task(made.generate(ids(), SAMPLING, seed=s)) for s in range(10)]
+    await asyncio.sleep(0)  # every request runs until its first wait
+    assert len(waits) == 10 and not any(request.done() for request in requests)
+    await asyncio.gather(*requests)
+    assert time.perf_counter() - start >= 0.2
 
 
 async def test_a_folder_with_a_tokenizer_lends_it(tiny_model: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -82,14 +81,7 @@ def test_an_adapter_of_the_text_model_on_the_multimodal_checkpoint(tmp_path: Pat
 def test_a_full_model(family: str, scheme: str | None, tmp_path: Path) -> None:
     dtype = dtype_of(family)
     source = write_checkpoint(family, tmp_path / "source")
-    original = shutil.copytree(source, tmp_path / "original")
     if scheme is not None:
         quantize(source, scheme)
     full, trained = train_one_step(source, tmp_path / "full", adapter=False)
-    for _ in range(3):  # vLLM's CPU kernel for experts gives NaN in some processes, for the same weights
-        found = vllm_logprobs(full, GROUPS, dtype).base
-        if not np.isnan(found).any():
-            break
-    if np.isnan(found).any() and np.isnan(vllm_logprobs(original, GROUPS, dtype).base).any():
-        pytest.skip("vLLM gives NaN for the untrained checkpoint too")
-    assert_equal(found, trained, dtype)
+    assert_equal(vllm_logprobs(full, GROUPS, dtype).base, trained, dtype)

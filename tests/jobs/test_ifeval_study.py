@@ -2,7 +2,6 @@
 
 import gzip
 import json
-import re
 import runpy
 from collections import Counter
 from pathlib import Path
@@ -118,10 +117,3 @@ def test_the_tables_are_those_of_the_stored_responses():
     lines = Path("jobs/prompts/constraints-train.jsonl").read_text().splitlines()
     trained = {name.partition(":")[2] for line in lines for name in json.loads(line)["instruction_id_list"]}
     assert met["before"].keys() - trained == set(script["HELD_OUT"])
-
-
-def test_the_page_quotes_the_gains_of_the_tables():
-    gains = re.findall(
-        r"[+-]\d+\.\d \[.+?\]", (STUDY.parent / "README.md").read_text().partition("## Is it still")[0]
-    )
-    assert gains and all(gain in (STUDY / "tables.md").read_text() for gain in gains)

@@ -247,7 +247,7 @@ def test_two_resident_trainers_search_and_stay_close_as_one_process_does(
     environment = os.environ | {"HOME": str(ray_home), "PYTHONPATH": str(Path(__file__).parents[2])}
     command = [sys.executable, "-m", "rayflow", "run", tmp_path / "ray.json"]
     done = subprocess.run(command, env=environment, capture_output=True, text=True)
-    assert done.returncode == 0 and "restart at every step" not in done.stderr, done.stdout + done.stderr
+    assert done.returncode == 0 and "restart at every step" not in done.stdout, done.stdout + done.stderr
     found = json.loads((tmp_path / "runs/ray/summary.json").read_text())
     assert found["choice"]["learning_rate"] == alone["choice"]["learning_rate"] == 3e-3
     # Each worker adds an ordinary prompt of its own, so the two are alike and not equal.

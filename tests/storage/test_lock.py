@@ -10,6 +10,7 @@ import sys
 import threading
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -50,15 +51,23 @@ def test_the_owner_is_named_by_machine_process_and_time(tmp_path: Path) -> None:
         process.wait()
 
 
-def test_the_lock_of_a_killed_process_is_taken_at_once(tmp_path: Path) -> None:
+@pytest.fixture
+def waits(monkeypatch):
+    """The seconds for which the lock has slept."""
+    slept = []
+    clock = SimpleNamespace(time=time.time, monotonic=time.monotonic, sleep=slept.append)
+    monkeypatch.setattr("rayflow.storage.lock.time", clock)
+    return slept
+
+
+def test_the_lock_of_a_killed_process_is_taken_at_once(tmp_path: Path, waits) -> None:
     process = holder(tmp_path)
     process.send_signal(signal.SIGKILL)
     process.wait()
     assert json.loads((tmp_path / ".lock").read_text())["pid"] == process.pid
-    begin = time.monotonic()
     with folder_lock(tmp_path):
         assert json.loads((tmp_path / ".lock").read_text())["pid"] == os.getpid()
-    assert time.monotonic() - begin < 1
+    assert waits == []
 
 
 def test_what_a_killed_process_leaves_running_is_waited_for(tmp_path: Path) -> None:
@@ -70,14 +79,13 @@ def test_what_a_killed_process_leaves_running_is_waited_for(tmp_path: Path) -> N
         assert time.monotonic() - begin > 0.5
 
 
-def test_an_orderly_end_leaves_no_record(tmp_path: Path) -> None:
+def test_an_orderly_end_leaves_no_record(tmp_path: Path, waits) -> None:
     with folder_lock(tmp_path, beat_s=0.01):
         time.sleep(0.1)
         assert json.loads((tmp_path / ".lock").read_text())["beat"] > 1
     assert list(json.loads((tmp_path / ".lock").read_text())) == ["released"]
-    begin = time.monotonic()
     with folder_lock(tmp_path):
-        assert time.monotonic() - begin < 1
+        assert waits == []
 
 
 def test_a_reader_never_finds_the_record_empty(tmp_path: Path) -> None:

@@ -102,7 +102,9 @@ _SETTINGS: dict[str, dict[str, Any]] = {
     "gemma4_text": {"vocab_size_per_layer_input": 320, "global_head_dim": 64, "attention_k_eq_v": True},
     "glm4_moe": _EXPERT_SIZES,
     # Normalized routing weights, as released. With the default routing of four experts vLLM's CPU build gives NaN.
-    "qwen3_moe": _EXPERT_SIZES | {"norm_topk_prob": True, "num_experts": 8, "num_local_experts": 8},
+    # Given a size, vLLM would add a shared expert that transformers lacks, and compute with uninitialized weights.
+    "qwen3_moe": {"moe_intermediate_size": 64, "shared_expert_intermediate_size": 0}
+    | {"norm_topk_prob": True, "num_experts": 8, "num_local_experts": 8},
     "qwen3_5_text": _QWEN3_5,
     "qwen3_5_moe_text": _QWEN3_5 | _EXPERT_SIZES,
 }
