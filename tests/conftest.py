@@ -1,20 +1,22 @@
-"""For every test: a private cache folder, a tiny random chat model that needs no network, and the tests' queues."""
+"""For every test: a private cache folder, a tiny random chat model that needs no network, and the tests' order."""
 
 from __future__ import annotations
 
 import functools
+import gc
+import itertools
 import os
-import re
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import settings
 
-from tests.rotation import Rotation, days_until_due
+from tests.durations import Durations, Recorder
+from tests.rotation import Rotation
 
 settings.register_profile("rayflow", deadline=None)  # a busy machine is slow, not wrong
 settings.load_profile("rayflow")
@@ -37,13 +39,10 @@ _CORPUS = (
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """What CI sets, whose time is limited."""
-    parser.addoption(
-        "--no-later-than",
-        type=float,
-        metavar="TIME",
-        help="skip tests that would begin after this time, in seconds since 1970; today's tests come first",
-    )
+    """See tests/README.md."""
+    parser.addoption("--all", action="store_true", help="run every test, whatever its markers")
+    parser.addoption("--turn", type=int, help="run only this share of the selected slow and chaos tests")
+    parser.addoption("--store-durations", action="store_true", help="update tests/durations.json")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -54,8 +53,21 @@ def pytest_configure(config: pytest.Config) -> None:
     folder = tempfile.mkdtemp(prefix="rayflow-cache-")
     os.environ["XDG_CACHE_HOME"] = folder
     config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
-    if deadline := config.getoption("--no-later-than"):
-        config.pluginmanager.register(Rotation(deadline, _days(config)))
+    config.add_cleanup(gc.unfreeze)  # extension modules would report frozen objects as leaks
+    durations = Path(__file__).with_name("durations.json")
+    config.pluginmanager.register(Durations(durations))
+    if config.getoption("--store-durations"):
+        config.pluginmanager.register(Recorder(durations))
+    if config.getoption("--turn") is not None:
+        config.pluginmanager.register(Rotation(config.getoption("--turn")))
+    if config.getoption("--all"):
+        config.option.markexpr = ""
+
+
+def pytest_runtest_setup() -> None:
+    """rayflow collects garbage after a stage, which would visit all modules and collected tests, for seconds."""
+    gc.collect(1)
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True, scope="session")
@@ -75,56 +87,24 @@ def shared_rewards_in_process() -> Iterator[None]:
         yield
 
 
-_REAL = re.compile(r"\bray_home\b|\bray_cluster\b|\bmark\.(engine|trainer|cluster|slow|chaos)\b")
-"""What a file with tests that start Ray or an engine holds."""
-
-
-@functools.cache
-def _queue(file: str) -> str:
-    """The files that start Ray or an engine are one queue, any other file is one of its own."""
-    return (
-        "real" if _REAL.search(Path(__file__).parents[1].joinpath(file).read_text(encoding="utf-8")) else file
-    )
-
-
-def _is_quick(config: pytest.Config) -> bool:
-    return "not long" in config.getoption("markexpr")
-
-
-def days_of_long_test(nodeid: str, deadline: float) -> int:
-    """The cluster path and the nights come first on every day. Other files rotate whole, to share their fixtures."""
-    file = nodeid.partition("::")[0]
-    is_first = _queue(file) == "real" or file.endswith("test_seven_nights.py")
-    return -1 if is_first else days_until_due(file, deadline)
-
-
-def _days(config: pytest.Config) -> Callable[[str, float], int]:
-    return days_of_long_test if config.getoption("markexpr").startswith("long") else days_until_due
-
-
 @pytest.hookimpl(optionalhook=True)  # of pytest-xdist
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """In the quick tests, real engines and clusters run one after the other, and beside them everything else.
+    """A worker takes consecutive tests of one file, which share fixtures.
 
-    Nearly all other tests start real processes, so there both cores take any file. xdist's own groups (3.8) are
-    without effect under pytest 9.2, whose items no longer take another name.
+    `--dist loadfile` would pull a file's long tests forward to its slow test, into the time of the rotation.
     """
     from xdist.scheduler import LoadScopeScheduling
 
-    class Queues(LoadScopeScheduling):
+    class Files(LoadScopeScheduling):
+        @functools.cached_property
+        def _scopes(self) -> dict[str, str]:
+            files = itertools.groupby(self.collection, lambda nodeid: nodeid.partition("::")[0])
+            return {nodeid: str(place) for place, (_, nodeids) in enumerate(files) for nodeid in nodeids}
+
         def _split_scope(self, nodeid: str) -> str:
-            file = nodeid.partition("::")[0]
-            if deadline := config.getoption("--no-later-than"):
-                return f"{file} {_days(config)(nodeid, deadline)}"
-            return _queue(file) if _is_quick(config) else file
+            return self._scopes[nodeid]
 
-    return Queues(config, log)
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """The longest queue begins at once; in a single process, the quick tests do."""
-    if hasattr(config, "workerinput") and _is_quick(config):
-        items.sort(key=lambda item: _queue(item.nodeid.partition("::")[0]) != "real")
+    return Files(config, log)
 
 
 @pytest.fixture(scope="session")

@@ -1,54 +1,63 @@
-"""The longer tests in CI, which has no time for all: each has a weekday on which it runs first."""
+"""A pytest plugin: CI has no time for all slow and chaos tests, so each run takes one share of them."""
 
-from __future__ import annotations
-
+import random
 import time
 import zlib
 from collections import Counter
-from collections.abc import Callable
-from datetime import UTC, datetime
 
 import pytest
 
-NO_TIME = "no time was left for it: it runs first on its own weekday"
+NUM_SHARES = 41
+"""A prime, so that pushes with equally many commits still reach every share."""
+SECONDS = 6 * 60
+"""No test of the share begins later than this after the first."""
+NO_TIME = "the time for slow and chaos tests is used up"
 
 
-def days_until_due(nodeid: str, deadline: float) -> int:
-    """0 on the test's weekday. The weekday comes from its name, so a new test moves no other."""
-    return (zlib.crc32(nodeid.encode()) - datetime.fromtimestamp(deadline, UTC).weekday()) % 7
+def is_due(nodeid, turn):
+    """A test's share comes from its name, so a new test moves no other."""
+    return (zlib.crc32(nodeid.encode()) - turn) % NUM_SHARES == 0
+
+
+def rotates(item):
+    return any(mark.name in ("slow", "chaos") for mark in item.iter_markers())
 
 
 class Rotation:
-    """A pytest plugin: today's tests, then those of the next days. None begins after the deadline."""
+    """Runs the share of one turn before the other selected tests, which have no time limit."""
 
-    def __init__(self, deadline: float, days: Callable[[str, float], int] = days_until_due) -> None:
-        self._deadline, self._days = deadline, days
-        self._began: dict[str, str] = {}
+    def __init__(self, turn):
+        self._turn, self._begin = turn, None
+        self._outcomes = {}
 
-    @pytest.hookimpl(trylast=True)
-    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        items.sort(key=lambda item: self._days(item.nodeid, self._deadline))
+    @pytest.hookimpl(wrapper=True)
+    def pytest_collection_modifyitems(self, config, items):
+        yield
+        slow = [item for item in items if rotates(item)]
+        share = [item for item in slow if is_due(item.nodeid, self._turn)]
+        config.hook.pytest_deselected(items=[item for item in slow if item not in share])
+        random.Random(self._turn).shuffle(share)  # so that the time limit does not always cut the same tests
+        items[:] = share + [item for item in items if not rotates(item)]
 
     @pytest.hookimpl(tryfirst=True)
-    def pytest_runtest_setup(self) -> None:
-        if time.time() > self._deadline:
-            pytest.skip(NO_TIME)
+    def pytest_runtest_setup(self, item):
+        if rotates(item):
+            item.user_properties.append(("turn", self._turn))
+            self._begin = self._begin or time.monotonic()
+            if time.monotonic() - self._begin > SECONDS:
+                pytest.skip(NO_TIME)
 
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if not report.skipped:
-            self._began.setdefault(report.nodeid, "run")
-        else:
-            self._began[report.nodeid] = "late" if NO_TIME in str(report.longrepr) else "skipped"
-
-    def pytest_unconfigure(self, config: pytest.Config) -> None:
-        if hasattr(config, "workerinput"):
+    def pytest_runtest_logreport(self, report):
+        if "turn" not in dict(report.user_properties):
             return
-        counts = Counter(self._began.values())
-        due = sum(
-            how == "late" and self._days(name, self._deadline) <= 0 for name, how in self._began.items()
-        )
-        print(
-            f"{counts['late'] + counts['skipped']} of {counts.total()} tests were not run: "
-            f"{counts['late']} for lack of time ({due} of them due today), "
-            f"{counts['skipped']} for a missing requirement."
+        if report.skipped:
+            self._outcomes[report.nodeid] = "late" if NO_TIME in str(report.longrepr) else "skipped"
+        else:
+            self._outcomes.setdefault(report.nodeid, "run")
+
+    def pytest_terminal_summary(self, terminalreporter):
+        counts = Counter(self._outcomes.values())
+        terminalreporter.write_line(
+            f"Slow and chaos tests, one share of {NUM_SHARES} (--turn {self._turn}): {counts['run']} ran, "
+            f"{counts['late']} lacked time, {counts['skipped']} lacked a requirement."
         )

@@ -6,6 +6,7 @@ import ast
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from itertools import takewhile
 from pathlib import Path
@@ -102,10 +103,6 @@ LOADED_LATE = (
 HEAVY = ("ray", "torch", "vllm", "deepspeed", "transformers", "deltalake", "datasketch", "duckdb")
 
 
-def parsed(path: Path) -> ast.Module:
-    return ast.parse(path.read_text(encoding="utf-8"), str(path))
-
-
 def imports(tree: ast.AST) -> Iterator[str]:
     """Full names of all modules imported anywhere in the tree, functions and TYPE_CHECKING blocks included."""
     for node in ast.walk(tree):
@@ -119,7 +116,12 @@ def imports(tree: ast.AST) -> Iterator[str]:
             yield from (a.value for a in node.args if isinstance(a, ast.Constant))
 
 
-SOURCES = {path.relative_to(ROOT).as_posix(): parsed(path) for path in sorted(ROOT.rglob("*.py"))}
+@cache
+def imports_of(path: str) -> set[str]:
+    return set(imports(ast.parse((ROOT / path).read_text(encoding="utf-8"), path)))
+
+
+SOURCES = [path.relative_to(ROOT).as_posix() for path in sorted(ROOT.rglob("*.py"))]
 MODULES = {
     "rayflow." + path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): path
     for path in SOURCES
@@ -133,7 +135,7 @@ def room(name: str) -> str:
 
 def known(path: str) -> set[str]:
     """What a file imports of the package: at its top, inside functions, or for typing."""
-    names = imports(SOURCES[path])
+    names = imports_of(path)
     return {name for name in names if name.startswith("rayflow.") and name != "rayflow.__version__"}
 
 
@@ -192,7 +194,7 @@ def test_core_stays_small():
 
 @pytest.mark.parametrize("package", ONLY_IN)
 def test_a_heavy_framework_is_imported_in_its_one_place(package):
-    users = [path for path, tree in SOURCES.items() if any(n.split(".")[0] == package for n in imports(tree))]
+    users = [path for path in SOURCES if any(n.split(".")[0] == package for n in imports_of(path))]
     assert users, "nothing imports it: its line in ONLY_IN is of no use, or misspelt"
     assert [path for path in users if not any(path.startswith(place) for place in ONLY_IN[package])] == []
 

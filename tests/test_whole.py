@@ -121,11 +121,13 @@ def test_rounds_sample_with_an_adapter_train_it_on_and_merge_it(
 
 @pytest.mark.engine
 @pytest.mark.trainer
-@pytest.mark.long
-def test_on_ray_with_vllm_and_two_deepspeed_workers(
+@pytest.mark.quick
+def test_a_job_runs_through_ray_data_vllm_and_ray_train(
     tmp_path: Path, prompt_file: Path, tiny_model: str, ray_home: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The real thing at the size of a toy; the last sampling stage is vLLM loading what DeepSpeed trained."""
+    """The real job of the quick tests. It starts one engine and one trainer; test_job_server.py has a larger one."""
+    from transformers import AutoModelForCausalLM
+
     monkeypatch.setenv("HOME", str(ray_home))
     monkeypatch.chdir(
         Path(tiny_model).parent
@@ -138,34 +140,28 @@ def test_on_ray_with_vllm_and_two_deepspeed_workers(
         "kv_cache_gib": 0.25,
     }
     settings["compute"] = {
-        "shard_size": 2,
+        "shard_size": 6,
         "resident_workers": False,  # Ray Data and Ray Train, as on a cluster
-        "sample": {"num_cpus": 1, "in_flight": 2},
-        "score": {"num_cpus": 0.25},
-        "train": {"num_workers": 2, "num_cpus": 0.75},
+        "sample": {"num_cpus": 0.5},
+        "score": {"num_cpus": 1},
+        "train": {"num_workers": 1, "num_cpus": 1},
     }
-    # Both comparisons are with targets: an engine less to start for each.
-    held_out = tmp_path / "targets.jsonl"
-    rows = [{**json.loads(line), "target": "a joy"} for line in prompt_file.read_text().splitlines()]
-    held_out.write_text("".join(json.dumps(row) + "\n" for row in rows))
-    settings["prompts"] |= {name: {"path": str(held_out)} for name in ("validation", "evaluation")}
-    settings["train"]["choose"] = {"every_steps": 2, "num_samples": 2}
-    settings["evaluate"]["baseline"] = "target"
-    config = RunConfig.model_validate(settings)
-    plan = finished_run(config)
-    history = (plan.artifacts["train"].folder / "metrics.jsonl").read_text().splitlines()
-    assert [json.loads(line).get("eval/win_rate") is not None for line in history] == [False, True, True]
-    stored = tables(plan)
-    for name in ("sample", "score", "select", "pair", "reference", "eval-sample-policy", "evaluate"):
-        assert len(stored[name]) == len({row["prompt_id"] for row in stored[name]}) == 6, name
-    # The engine's own untempered log-probs and the reference pass are two computations of one number.
-    for sampled, selected, reference in zip(
-        stored["sample"], stored["select"], stored["reference"], strict=True
-    ):
-        for candidate, value in zip(selected["accepted"], reference["ref_logprobs"], strict=True):
-            assert sampled["logprobs"][candidate] == pytest.approx(value, abs=2e-2)
-    assert (config.root / "report.html").stat().st_size > 10_000
-    for stage in ("sample", "eval-sample-policy"):
-        assert list((config.root / "logs").glob(f"{stage}-*.log")), f"{stage} ran in no actor of Ray"
-    workers = (plan.artifacts["train"].folder / "logs").glob("worker-*.log")
-    assert {path.name for path in workers} == {"worker-0.log", "worker-1.log"}
+    settings["sample"]["num_candidates"] = 64
+    settings["reward"] = {
+        "kind": "function",
+        "function": "rayflow.rewards.length:num_words",
+        "in_process": True,
+    }
+    settings["pair"], settings["select"] = "best_worst", {"beta": 2, "num_accepted": 16}
+    settings["reference"] |= {"source": "sampler", "check_fraction": 0}
+    del settings["prompts"]["evaluation"]
+    plan = finished_run(RunConfig.model_validate(settings))
+    stored, train = tables(plan), plan.artifacts["train"].folder
+    assert [len(row["rewards"]) for row in stored["score"]] == [64] * 6
+    first, *later = map(json.loads, (train / "metrics.jsonl").read_text().splitlines())
+    # The reference is vLLM's log-probabilities, so the first margin compares the engine with the trainer.
+    assert first["rewards/margins"] == pytest.approx(0, abs=1e-3) and len(later) == 2
+    trained, start = map(AutoModelForCausalLM.from_pretrained, (train / "model", tiny_model))
+    assert not trained.lm_head.weight.equal(start.lm_head.weight)
+    assert list(plan.config.root.glob("logs/sample-*.log")), "sample ran in no actor of Ray Data"
+    assert (train / "logs/starts.txt").exists(), "training ran in no worker of Ray Train"

@@ -88,6 +88,7 @@ def ray_head(token: str | None, num_cpus: int = 3, python: str = sys.executable)
     served = {key: value for key, value in env.items() if key != "PYTHONPATH"} | {
         "RAY_metrics_report_interval_ms": "500",
         "RAY_agent_register_timeout_ms": "300000",
+        "RAY_worker_niceness": "0",
         "PYTHONUNBUFFERED": "1",
     }
     with open(folder / "head.log", "w") as log:

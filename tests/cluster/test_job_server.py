@@ -204,35 +204,54 @@ def test_a_submitted_job_samples_with_vllm_scores_with_a_model_and_trains_under_
     for part in (scorer, tokenizer):
         part.save_pretrained(tmp_path / "reward-model")
     engine = {"kind": "vllm", "dtype": "float32", "max_model_len": 256, "kv_cache_gib": 0.25}
+    rows = map(json.loads, Path(settings["prompts"]["train"]["path"]).read_text().splitlines())
+    held_out = tmp_path / "targets.jsonl"
+    held_out.write_text("".join(json.dumps(row | {"target": "a joy"}) + "\n" for row in rows))
     path = run_file(
         "whole",
-        prompts={**settings["prompts"], "evaluation": settings["prompts"]["train"]},
+        prompts=settings["prompts"]
+        | {name: {"path": str(held_out)} for name in ("validation", "evaluation")},
         sample={"engine": engine, "num_candidates": 64, "max_tokens": 12},
         reward={"kind": "classifier", "model": str(tmp_path / "reward-model"), "dtype": "float32"},
         select={"kind": "rejection", "beta": 0.2, "num_accepted": 8},
         compute={
             "shard_size": 5,
             "sample": {"num_cpus": 1},
-            "score": {"num_cpus": 0.5},
-            "train": {"num_workers": 1, "num_cpus": 0.5},
+            "score": {"num_cpus": 1},
+            "train": {"num_workers": 2, "num_cpus": 0.5},
         },
         reference={"precision": "float32"},
-        train={"learning_rate": 1e-3, "batch_size": 5, "precision": "float32"},
-        evaluate={"num_samples": 2, "num_resamples": 100},
+        train={
+            "learning_rate": 1e-3,
+            "batch_size": 4,
+            "precision": "float32",
+            "choose": {"every_steps": 2, "num_samples": 2},
+        },
+        evaluate={"num_samples": 2, "num_resamples": 100, "drift": None},
     )
     done = head.rayflow("submit", path, "--python", sys.executable, "--follow")
     assert done.returncode == 0, done.stdout + done.stderr
     plan = build_run_plan(RunConfig.model_validate(yaml.safe_load(path.read_text())))
     root, stored, train = plan.config.root, tables(plan), plan.artifacts["train"]
-    for stage in ("sample", "score"):
+    for stage in ("sample", "score", "eval-sample-policy"):
         assert list((root / "logs").glob(f"{stage}-*.log")), f"{stage} ran in no actor of Ray Data"
-    assert (train.folder / "logs" / "worker-0.log").exists() and not list(root.glob("logs/resident-*"))
-    assert len(stored["score"]) == 10
+    assert {path.name for path in train.folder.glob("logs/worker-*.log")} == {"worker-0.log", "worker-1.log"}
+    assert not list(root.glob("logs/resident-*"))
+    for name in ("sample", "score", "select", "pair", "reference", "eval-sample-policy", "evaluate"):
+        assert len(stored[name]) == len({row["prompt_id"] for row in stored[name]}) == 10, name
+    # The engine's own untempered log-probs and the reference pass are two computations of one number.
+    for sampled, selected, reference in zip(
+        stored["sample"], stored["select"], stored["reference"], strict=True
+    ):
+        expected = np.array(sampled["logprobs"])[selected["accepted"]]
+        assert reference["ref_logprobs"] == pytest.approx(expected, abs=2e-2)
     for scored, selected in zip(stored["score"], stored["select"], strict=True):
         rewards = np.array(scored["rewards"])
         assert (len(rewards), len(selected["accepted"])) == (64, 8)
         assert rewards[selected["accepted"]].mean() > rewards.mean()
-    assert train.manifest().extra["num_steps"] == 2
+    history = map(json.loads, (train.folder / "metrics.jsonl").read_text().splitlines())
+    assert [line.get("eval/win_rate") is not None for line in history] == [False, True, True]
+    assert (root / "report.html").stat().st_size > 10_000
     trained, start = map(AutoModelForCausalLM.from_pretrained, (train.folder / "model", tiny_model))
     assert not trained.lm_head.weight.equal(start.lm_head.weight)
     summary = json.loads((root / "summary.json").read_text())

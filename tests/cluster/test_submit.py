@@ -29,6 +29,7 @@ from rayflow.pipeline.runners.ray import auth as ray_access
 from rayflow.pipeline.runners.ray.auth import open_to_others
 from rayflow.runtime.secrets import SEALED
 from rayflow.study.configs import load_study
+from tests.jobs.shipped import one_of_each_setup
 from tests.pipeline.conftest import config, prompt_file, settings  # noqa: F401
 
 ROOT = Path(__file__).parents[2]
@@ -41,6 +42,17 @@ def private(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     for name in ("RAY_AUTH_MODE", "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH", "RAY_API_SERVER_ADDRESS"):
         monkeypatch.delenv(name, raising=False)
+
+
+@pytest.fixture(autouse=True)
+def small_plugin(settings, tmp_path_factory, monkeypatch):  # noqa: F811
+    """A reward in a module of its own: one in `tests` would have that whole package parsed and sent."""
+    code = tmp_path_factory.mktemp("code")
+    (code / "submitted_reward.py").write_text("def score(prompt, response):\n    return len(response)\n")
+    monkeypatch.syspath_prepend(code)
+    settings["reward"]["function"] = "submitted_reward:score"
+    yield
+    sys.modules.pop("submitted_reward", None)
 
 
 def prepared(config: RunConfig, folder: Path, **options):  # noqa: ANN003, ANN201, F811
@@ -188,9 +200,7 @@ def test_secrets_are_sent_by_name_and_sealed(
     made = prepared(config, tmp_path / "c", env=("MY_SECRET",), cluster_env=("OTHER",))
     assert PLANTED not in repr(made) and SEALED in made.env
     assert made.env["RAYFLOW_REQUIRED_ENV"] == "OTHER"
-    sent = [
-        p for p in (tmp_path / "c").rglob("*") if p.is_file() and p.suffix != ".py"
-    ]  # this file is sent too
+    sent = [p for p in (tmp_path / "c").rglob("*") if p.is_file()]
     assert len(sent) > 2 and all(PLANTED.encode() not in p.read_bytes() for p in sent)
 
 
@@ -205,7 +215,7 @@ def test_a_dry_run_prints_what_would_be_sent_and_asks_nobody(settings: dict, tmp
         "to        http://10.255.255.1:8265",
         "python jobs/pipeline.py config.yaml",
         "name: x",
-        "plug-in   tests",
+        "plug-in   submitted_reward",
     ):
         assert text in done.output
     assert settings["prompts"]["train"]["path"] in done.output
@@ -217,7 +227,9 @@ STUDY = ROOT / "jobs" / "configs" / "study" / "sentiment.yaml"
 PARTS = [path for path in CONFIGS if STUDY.parent in path.parents and "\nparts:" not in path.read_text()]
 
 
-@pytest.mark.parametrize("path", [each for each in CONFIGS if each not in PARTS], ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "path", one_of_each_setup(each for each in CONFIGS if each not in PARTS), ids=lambda path: path.stem
+)
 @pytest.mark.long
 def test_every_configuration_can_be_submitted(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(ROOT)

@@ -91,18 +91,21 @@ def test_the_script_takes_the_build_that_the_machine_can_run(gpus, installed, ex
         (tmp_path / name).chmod(0o755)
     script = shutil.copy(ROOT / "jobs/quickstart.sh", tmp_path / "jobs")
     path = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    assert subprocess.check_output(["bash", script], env=path, text=True).strip() == expected
+    assert subprocess.check_output(["bash", script], env=path, text=True).strip() == f"{expected} --no-tests"
 
 
 @pytest.mark.long
 @pytest.mark.engine
 @pytest.mark.trainer
-def test_the_smoke_job_runs_on_two_cpu_workers(tmp_path, ray_home):
+@pytest.mark.parametrize("policy", ["tiny", pytest.param("shipped", marks=pytest.mark.slow)])
+def test_the_smoke_job_runs_on_two_cpu_workers(policy, tiny_model, tmp_path, ray_home):
     settings = [f"compute.{pool}.num_gpus=0" for pool in ("sample", "reference", "train")]
     settings += ["compute.train.num_workers=2", "compute.train.num_cpus=0.5", "compute.sample.num_cpus=0.5"]
     # Less of everything, for two cores.
     settings += ["prompts.train.limit=4", "prompts.evaluation.limit=2", "train.batch_size=2"]
     settings += ["sample.num_candidates=8", "sample.max_tokens=8", "select.beta.ess=4", "evaluate.drift=null"]
+    if policy == "tiny":
+        settings.append(f"model={tiny_model}")
     command = [sys.executable, "-m", "rayflow", "run", SMOKE, *(f"--set={each}" for each in settings)]
     cache = os.environ.get("HF_HOME", os.path.expanduser("~/.cache/huggingface"))
     environment = os.environ | {"HOME": str(ray_home), "HF_HOME": cache, "HF_HUB_OFFLINE": "0"}

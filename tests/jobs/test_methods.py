@@ -132,6 +132,7 @@ def small(path: Path, model: str, runs_dir: Path, overrides: Sequence[str] = ())
         "train.learning_rate": 1e-3,
         "reference.precision": "float32",
         "evaluate.num_samples": 1,
+        "evaluate.drift.max_tokens": 2,
         "compute.runner": "local",
         "reward.function": "tests.jobs.test_methods:length",
     }

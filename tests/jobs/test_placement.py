@@ -22,6 +22,7 @@ from rayflow.config.refresh import RefreshConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.config.study import StudyConfig
 from rayflow.errors import ConfigError
+from tests.jobs.shipped import one_of_each_setup
 from tests.rewards.conftest import pad_is_eos_model  # noqa: F401
 
 ROOT = Path(__file__).parents[2]
@@ -130,8 +131,9 @@ def test_there_are_configurations() -> None:
 
 
 def placements() -> list:
-    """Every configuration on every size. The sizes take turns at being the one that the quick tests try."""
+    """Every configuration on one size, by turns. Slow tests try each distinct setup on the other sizes."""
     sizes, later = [*SHARED, SPLIT[1]], pytest.mark.slow
+    distinct = one_of_each_setup(CONFIGS)
     return [
         pytest.param(
             config,
@@ -141,6 +143,7 @@ def placements() -> list:
         )
         for index, config in enumerate(CONFIGS)
         for size in sizes
+        if config in distinct or size == sizes[index % len(sizes)]
     ]
 
 

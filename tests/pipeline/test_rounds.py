@@ -44,8 +44,22 @@ def stored(root: Path, number: int) -> RunConfig:
     return load_config(root / f"round-{number}" / "config.yaml")
 
 
-def test_each_round_starts_from_the_policy_of_the_one_before(settings: dict, tiny_model: str) -> None:
-    root, text = run(settings)
+@pytest.fixture(scope="module")
+def runs() -> list:
+    return []
+
+
+@pytest.fixture
+def finished(settings: dict, runs: list) -> tuple[Path, str, dict]:
+    """One run for the tests that change nothing in it: its directory, its output and its settings."""
+    if not runs:
+        runs.append((*run(settings), settings))
+    return runs[0]
+
+
+@pytest.mark.long
+def test_each_round_starts_from_the_policy_of_the_one_before(finished: tuple, tiny_model: str) -> None:
+    root, text, _ = finished
     first, second = stored(root, 1), stored(root, 2)
     trained = str(root / "round-1" / "07-train" / "model")
     assert (first.model, second.model) == (tiny_model, trained)
@@ -70,8 +84,9 @@ def test_a_round_without_resampling_learns_from_the_same_files(settings: dict) -
     assert (stored(root, 1).select.num_accepted, stored(root, 2).select.num_accepted) == (4, 2)
 
 
-def test_a_second_call_computes_nothing(settings: dict) -> None:
-    root, _ = run(settings)
+@pytest.mark.long
+def test_a_second_call_computes_nothing(finished: tuple) -> None:
+    root, _, settings = finished
     before = {path: path.stat().st_mtime_ns for path in root.rglob("manifest.json")}
     assert len(before) == 2 * 18
     run(settings)
@@ -181,8 +196,9 @@ def test_each_round_draws_with_numbers_of_its_own(settings: dict) -> None:
     assert stored(root, 2).seed == settings["seed"]
 
 
-def test_commands_on_a_run_in_rounds_name_one_of_them(settings: dict) -> None:
-    root, _ = run(settings)
+@pytest.mark.long
+def test_commands_on_a_run_in_rounds_name_one_of_them(finished: tuple) -> None:
+    root, *_ = finished
     with pytest.raises(ArtifactError, match="holds a multi-round run: specify one round, such as .*round-2"):
         open_plan(root)
 

@@ -15,10 +15,14 @@ import torch
 from rayflow.training.job import TrainJob
 from rayflow.training.metrics import Metrics
 
+_PRELOADED = ["rayflow.training.loop", "transformers.models.llama.modeling_llama", "peft", "deepspeed"]
+"""Imported once, and not for ten seconds in each worker."""
+
 
 def run_workers(num_workers: int, work: Callable[..., Any], *arguments: Any) -> list[Any]:
     """What `work(*arguments)` returns on each of some processes that share a process group, by rank."""
-    context = multiprocessing.get_context("spawn")
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload(_PRELOADED)
     answers = context.Queue()
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))

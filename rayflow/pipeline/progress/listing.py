@@ -83,7 +83,7 @@ class PartListing(StageListing):
             return f"{count(config.sample.num_drawn, 'response')} to each of {prompts}"
         if part == "score":
             return "a reward for each response"
-        if part == "select":
+        if part == "select" and config.select is not None:
             method = ", by rejection sampling" if config.select.kind == "rejection" else ""
             return f"the responses to learn from{method}"
         if part == "train":

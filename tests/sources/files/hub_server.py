@@ -77,7 +77,7 @@ def hub(data: Mapping[str, Mapping[str, Files]], token: str = "") -> Iterator[tu
                 self.wfile.write(body)
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
+    threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
     try:
         yield f"http://127.0.0.1:{server.server_port}", fetched
     finally:
