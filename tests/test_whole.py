@@ -73,6 +73,19 @@ def test_the_local_runner_goes_from_prompts_to_a_model_and_a_report(
     assert (folder / "07-train" / "manifest.json").read_text() == before
 
 
+@pytest.mark.long
+def test_a_run_is_compared_with_the_targets_of_its_chats(tmp_path, prompt_file, tiny_model):
+    rows = [json.loads(line) | {"target": "a joy"} for line in prompt_file.read_text().splitlines()]
+    prompt_file.write_text("".join(json.dumps(row) + "\n" for row in rows))
+    settings = small_settings(tmp_path, prompt_file, tiny_model)
+    settings["evaluate"]["baseline"] = "target"
+    plan = finished_run(RunConfig.model_validate(settings))
+    assert [row["responses"] for row in tables(plan)["eval-encode-target"]] == [["a joy"]] * 6
+    summary = json.loads((plan.config.root / "summary.json").read_text())
+    assert summary["evaluation"]["num_prompts"] == 6 and summary["choice"]["better"] is None
+    assert "longer than the baseline" in (plan.config.root / "report.html").read_text()
+
+
 def test_reference_log_probs_belong_to_the_accepted_in_their_order(
     tmp_path: Path, prompt_file: Path, tiny_model: str
 ) -> None:

@@ -45,3 +45,9 @@ def test_packages_of_the_users_site_are_installed_ones(folder: Path, monkeypatch
     (folder / "plug_installed.py").write_text("import sys\n")
     found = find_plugins({"kind": "plug_installed:Reward"})
     assert not found.sources and found.installed == {"plug_installed"}
+
+
+def test_an_optional_import_that_is_missing_is_not_sent(folder: Path) -> None:
+    (folder / "plug_optional.py").write_text("try:\n    import plug_absent\nexcept ImportError:\n    pass\n")
+    found = find_plugins({"kind": "plug_optional:Reward"})
+    assert set(found.sources) == {"plug_optional"} and not found.installed

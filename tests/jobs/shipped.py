@@ -1,4 +1,4 @@
-"""Most shipped configurations differ only in their method, which neither packaging nor placement looks at."""
+"""Most shipped configurations differ only in their method, which packaging does not look at."""
 
 from rayflow.config.load import read_settings, schema_of
 

@@ -16,7 +16,10 @@ def test_freed_memory_is_returned_only_when_memory_is_scarce(monkeypatch, free, 
     assert library.malloc_trim.call_count == trims
 
 
-def test_the_collection_threshold_is_restored_after_an_error():
+def test_the_collection_threshold_is_restored_after_an_error(request):
+    original = gc.get_threshold()
+    request.addfinalizer(lambda: gc.set_threshold(*original))
+    gc.set_threshold(700)  # Python's own, which tests/run.sh raises
     before = gc.get_threshold()
     with pytest.raises(KeyError), main_memory.rare_garbage_collection():
         assert gc.get_threshold()[0] > 10 * before[0]

@@ -2,6 +2,7 @@
 
 Everything is made by that version's commands, as a user calls them, some of them killed on the way. Both files are
 named by the checkout's commit, and stay for good: COMMIT.tar.xz, the user's folder, and COMMIT.json (see `describe`).
+Call it with the interpreter of CHECKOUT's own environment: runs record the installed version.
 """
 
 from __future__ import annotations

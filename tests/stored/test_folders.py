@@ -25,6 +25,9 @@ def holds(old: Any, new: Any, path: str = "") -> None:
         for key, value in old.items():
             if key not in ("notes", "rayflow_version"):  # notes are for a person, and may be worded anew
                 holds(value, new[key], f"{path}.{key}")
+    elif isinstance(old, list):  # a cost among its entries is summed in the order in which answers arrive
+        for place, (before, after) in enumerate(zip(old, new, strict=True)):
+            holds(before, after, f"{path}[{place}]")
     else:
         assert new == (pytest.approx(old) if isinstance(old, float) else old), path
 
