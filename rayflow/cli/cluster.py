@@ -250,7 +250,7 @@ def _of_job(path: Path) -> dict[str, Any]:
     if command == "refresh":
         told["refresh_config"] = str(path)
     if isinstance(job, RunConfig):
-        return told | _of_sampling(job, [job.reward] if job.reward is not None else [])
+        return told | _of_sampling(job, list(job.rewards))
     return told | (_of_sampling(job, list(job.rewards.values())) if isinstance(job, EvaluateConfig) else {})
 
 

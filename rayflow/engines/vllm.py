@@ -43,6 +43,7 @@ from rayflow.models.vllm.token_count import count_generated_tokens
 from rayflow.runtime.coroutines import gather_or_cancel
 from rayflow.runtime.hardware import computed_in, torch_dtype
 from rayflow.runtime.main_memory import rare_garbage_collection
+from rayflow.runtime.signals import unswallowed_interrupts
 from rayflow.runtime.waiting import notify
 
 _CPU_MAX_NUM_SEQS = 256
@@ -178,7 +179,8 @@ class VllmEngine:
         self._can_sleep = config.model_config.enable_sleep_mode and self._can_reload
         log, memory = StartLog(), "kv_cache_gib, gpu_memory_utilization and max_model_len"
         try:
-            with used_by_vllm(standby):
+            # After an interrupt, vLLM would close its handshake socket and then wait ten minutes for the engine.
+            with used_by_vllm(standby), unswallowed_interrupts():
                 self._engine = AsyncLLM(config, ending_executor(config), log_stats=False, log_requests=False)
         except (RuntimeError, ValueError) as error:
             raise log.explain(path, error, memory) from error

@@ -69,6 +69,40 @@ def interrupted_by_ourselves() -> None:
     _arrived.clear()
 
 
+class _HiddenInterrupt(BaseException):
+    """Carries its argument, a KeyboardInterrupt, through code that would swallow it."""
+
+
+_hidden = threading.Event()
+"""The main thread is inside `unswallowed_interrupts`."""
+
+
+@contextlib.contextmanager
+def unswallowed_interrupts() -> Iterator[None]:
+    """Let Ctrl-C and SIGTERM end a block in which a library catches KeyboardInterrupt and continues."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    has_default_handler = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    try:
+        _hidden.set()
+        if has_default_handler:
+            signal.signal(signal.SIGINT, _raise_hidden)
+        yield
+    except _HiddenInterrupt as hidden:
+        raise hidden.args[0] from None
+    finally:
+        _hidden.clear()
+        if has_default_handler:
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def _raise_hidden(number: int, frame: FrameType | None) -> None:
+    raise _HiddenInterrupt(KeyboardInterrupt())
+
+
 def _raise(number: int, frame: FrameType | None) -> None:
     _arrived.set()
+    if _hidden.is_set():
+        raise _HiddenInterrupt(Terminated())
     raise Terminated

@@ -22,7 +22,6 @@ from rayflow.config.refresh import RefreshConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.config.study import StudyConfig
 from rayflow.errors import ConfigError
-from tests.jobs.shipped import one_of_each_setup
 from tests.rewards.conftest import pad_is_eos_model  # noqa: F401
 
 ROOT = Path(__file__).parents[2]
@@ -131,9 +130,8 @@ def test_there_are_configurations() -> None:
 
 
 def placements() -> list:
-    """Every configuration on one size, by turns. Slow tests try each distinct setup on the other sizes."""
+    """Every configuration on every size. The sizes take turns at being the one that every CI run tries."""
     sizes, later = [*SHARED, SPLIT[1]], pytest.mark.slow
-    distinct = one_of_each_setup(CONFIGS)
     return [
         pytest.param(
             config,
@@ -143,7 +141,6 @@ def placements() -> list:
         )
         for index, config in enumerate(CONFIGS)
         for size in sizes
-        if config in distinct or size == sizes[index % len(sizes)]
     ]
 
 
@@ -243,3 +240,16 @@ def test_an_engine_over_four_gpus_is_placed_with_its_settings(tiny_model: str, t
     text = rayflow("run", ROOT / "jobs/configs/quickstart.yaml", *chosen)
     (sample,) = [line for line in text.splitlines() if "02-sample" in line]
     assert "4 CPU" not in sample and "16 CPU, 4 GPU" in sample and "4 sampler" in sample
+
+
+def test_a_second_opinions_model_gets_a_gpu_beside_a_verifier(tmp_path, pad_is_eos_model):  # noqa: F811
+    second = {"kind": "classifier", "model": pad_is_eos_model}
+    settings = {
+        "extends": str(ROOT / "jobs/configs/instructions.yaml"),
+        "evaluate": {"rewards": {"second": second}},
+    }
+    (tmp_path / "job.yaml").write_text(yaml.safe_dump(settings))
+    rayflow(
+        "cluster", "render", "--gpus", 8, "--config", tmp_path / "job.yaml", "--output", tmp_path / "cluster"
+    )
+    assert yaml.safe_load((tmp_path / "cluster/compute.yaml").read_text())["compute"]["score"]["num_gpus"] > 0

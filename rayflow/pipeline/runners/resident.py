@@ -72,7 +72,7 @@ class Residents:
         worker.dismiss_guests()
         if not role_of(worker.stage):
             worker.stage.close()
-            if worker.stage.models:
+            if worker.stage.actor:  # `models` omits one that this run has trained
                 release_memory(gc_passes=0)
 
     def free_gpu(self, but: str = "") -> None:

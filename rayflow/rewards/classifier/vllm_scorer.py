@@ -22,6 +22,7 @@ from rayflow.models.vllm.settings import (
     use_all_cores,
 )
 from rayflow.runtime.hardware import computed_in
+from rayflow.runtime.signals import unswallowed_interrupts
 
 if TYPE_CHECKING:
     import torch
@@ -67,6 +68,7 @@ class VllmScorer:
         StageError: the engine did not start (memory, devices).
     """
 
+    @unswallowed_interrupts()
     def __init__(
         self,
         path: str,
