@@ -1,4 +1,4 @@
-"""Most shipped configurations differ only in their method, which packaging does not look at."""
+"""Most shipped configurations differ only in their method, which packaging and node sizes do not depend on."""
 
 from rayflow.config.load import read_settings, schema_of
 

@@ -22,6 +22,7 @@ from rayflow.config.refresh import RefreshConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.config.study import StudyConfig
 from rayflow.errors import ConfigError
+from tests.jobs.shipped import one_of_each_setup
 from tests.rewards.conftest import pad_is_eos_model  # noqa: F401
 
 ROOT = Path(__file__).parents[2]
@@ -130,18 +131,16 @@ def test_there_are_configurations() -> None:
 
 
 def placements() -> list:
-    """Every configuration on every size. The sizes take turns at being the one that every CI run tries."""
-    sizes, later = [*SHARED, SPLIT[1]], pytest.mark.slow
-    return [
-        pytest.param(
-            config,
-            size,
-            id="-".join(map(str, (config.stem, *size[1::2]))),
-            marks=() if size == sizes[index % len(sizes)] else later,
-        )
-        for index, config in enumerate(CONFIGS)
-        for size in sizes
-    ]
+    """Every configuration on one size, in turns; and as slow tests, one of each setup on the other sizes."""
+    sizes, setups, cases = [*SHARED, SPLIT[1]], one_of_each_setup(CONFIGS), []
+    for index, config in enumerate(CONFIGS):
+        for size in sizes:
+            name = "-".join(map(str, (config.stem, *size[1::2])))
+            if size == sizes[index % len(sizes)]:
+                cases.append(pytest.param(config, size, id=name))
+            elif config in setups:
+                cases.append(pytest.param(config, size, id=name, marks=pytest.mark.slow))
+    return cases
 
 
 @pytest.mark.parametrize(("config", "size"), placements())
