@@ -23,7 +23,7 @@ from rayflow.engines.base import SamplingOptions
 from rayflow.errors import DataError, ModelError
 from rayflow.runtime.activity import count_step
 
-_CACHES = ("past_key_values", "cache_params")
+_CACHES = ("past_key_values", "cache_params", "cache")
 """What models call their cache."""
 
 NAME = "rayflow_grouped"

@@ -79,7 +79,8 @@ class _Row:
             attention_mask=mask[None, None],
             past_key_values=cache,
             use_cache=True,
-            logits_to_keep=tensor([int(path[-1]) - self.num_cached for path in self.paths]),
+            # A list: accelerate would move a tensor to the first GPU, and it indexes states on the last.
+            logits_to_keep=[int(path[-1]) - self.num_cached for path in self.paths],
         ).logits
         for layer in cache.layers:
             kept = tensor(self.paths[-1]).to(layer.keys.device)

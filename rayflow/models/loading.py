@@ -43,6 +43,7 @@ def from_safetensors(
     """The model that a transformers Auto class loads, and its loading info for `checkpoint.check_loading_info`."""
     warm_up_vector_math()
     arguments = {"use_safetensors": True, "output_loading_info": True, "local_files_only": True} | arguments
+    arguments.setdefault("use_kernels", False)  # newer versions would download and run kernels from the Hub
     model, info = auto.from_pretrained(path, dtype=dtype, trust_remote_code=trust_remote_code, **arguments)
     keep_soft_caps(model)
     return model, info

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import shutil
+import time
+from collections.abc import Callable
 from pathlib import Path
 
 import torch
 from safetensors import safe_open
 from safetensors.torch import load_file, save_file
 
+from rayflow.core.formatting import duration, memory
 from rayflow.models.checkpoint import checkpoint_tensors
 from rayflow.models.resolve import CHECKSUMS, adapter_config, base_of, fetched, read_config
 from rayflow.storage.paths import Place, forget_local
 from rayflow.training.backends.rounding import master_of
 from rayflow.training.checkpoints import committed_folder, write_checksums
+
+_LINE_S = 30.0
 
 
 def why_not_averaged(start: str, trained: Place) -> str:
@@ -30,7 +35,9 @@ def why_not_averaged(start: str, trained: Place) -> str:
     return ""
 
 
-def write_average(start: str, trained: Place, scale: float, output: Place) -> None:
+def write_average(
+    start: str, trained: Place, scale: float, output: Place, log: Callable[[str], None] = lambda line: None
+) -> None:
     """Write the average as a model directory. For a new LoRA adapter it is the adapter times `scale`."""
     is_new_adapter = base_of(str(trained)) is not None and base_of(start) is None
     files = [] if is_new_adapter else sorted(Path(fetched(start)).glob("*.safetensors"))
@@ -42,7 +49,8 @@ def write_average(start: str, trained: Place, scale: float, output: Place) -> No
             # Many weights have moved by one bfloat16 step. Rounding to nearest would keep all of these, or none.
             before = sources[name].get_tensor(name).to(tensor.dtype)
             update = scale * (tensor.float() - before.float())
-            return (master_of(before, "stochastic") + update).to(tensor.dtype)
+            # With training's own offsets, the weights that moved then would be the first to move again.
+            return (master_of(before, "stochastic", salt=1) + update).to(tensor.dtype)
         return tensor * scale if ".lora_B." in name else tensor
 
     with committed_folder(output) as partial:
@@ -50,8 +58,19 @@ def write_average(start: str, trained: Place, scale: float, output: Place) -> No
         shutil.copytree(
             directory, partial, ignore=shutil.ignore_patterns("*.safetensors", CHECKSUMS), dirs_exist_ok=True
         )
-        for path in directory.glob("*.safetensors"):
-            tensors = {name: averaged(name, tensor) for name, tensor in load_file(path).items()}
+        paths = sorted(directory.glob("*.safetensors"))
+        total, done = sum(path.stat().st_size for path in paths), 0
+        begin = logged = time.monotonic()
+        for path in paths:
+            tensors = load_file(path)
+            for name, tensor in tensors.items():
+                tensors[name] = averaged(name, tensor)
+                done += tensor.nbytes
+                if time.monotonic() - logged > _LINE_S:
+                    logged = time.monotonic()
+                    rate = done / (logged - begin)
+                    left = duration((total - done) / rate)
+                    log(f"  averaging: {memory(done)} of {memory(total)} ({memory(rate)}/s, {left} left)")
             save_file(tensors, partial / path.name, {"format": "pt"})
             shutil.copymode(path, partial / path.name)
         write_checksums(partial)

@@ -41,6 +41,11 @@ class _Scaling:
         return torch.tanh(found / self.cap) * self.cap if self.cap else found
 
 
+def head_logits(model: Any, hidden: torch.Tensor) -> torch.Tensor:
+    """[n, vocabulary] of hidden states [n, h] of a model with a plain head."""
+    return _Scaling.of(model)(model.get_output_embeddings()(hidden))
+
+
 def token_logprobs(logits: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
     """Log-probabilities [n] float32 of `targets` [n] under `logits` [n, vocabulary]."""
     return -nn.functional.cross_entropy(logits.float(), targets.to(logits.device), reduction="none")

@@ -30,7 +30,7 @@ from rayflow.models.loading import (
 )
 from rayflow.models.resolve import load_tokenizer, read_config
 from rayflow.training.adapters import add_adapter, check_start, is_adapted
-from rayflow.training.heads import chunked_logprobs, token_logprobs
+from rayflow.training.heads import chunked_logprobs, head_logits, token_logprobs
 from rayflow.training.kl import token_kl
 from rayflow.training.lean_layers import lean_layers
 from rayflow.training.pack import has_plain_head
@@ -67,7 +67,10 @@ class ResponseScorer(nn.Module):
 
     def logits(self, batch: Batch) -> torch.Tensor:
         """[n, vocabulary], before each response token."""
-        return _own_logits(self.model, batch)
+        if not has_plain_head(self.model.config):
+            return _own_logits(self.model, batch)
+        # The same modules as in any other pass: ZeRO-3 prefetches only while their order stays.
+        return head_logits(self.model, _predicting_states(self.model, batch))
 
     def tokenizer(self, source: str) -> Any:
         """What is saved beside the model: the tokenizer as `source` has it."""
@@ -87,11 +90,15 @@ def response_logprobs(model: Any, batch: Batch) -> torch.Tensor:
     if not has_plain_head(model.config):
         tokens = token_logprobs(_own_logits(model, batch), batch.targets)
     else:
-        hidden = _hidden_states(model, batch)
-        selected = hidden.index_select(0, batch.predictors.to(hidden.device))
-        tokens = chunked_logprobs(model, selected, batch.targets, batch.head_chunks)
+        tokens = chunked_logprobs(model, _predicting_states(model, batch), batch.targets, batch.head_chunks)
     total = tokens.new_zeros(len(batch.num_tokens))
     return total.index_add(0, batch.owners.to(tokens.device), tokens)
+
+
+def _predicting_states(model: Any, batch: Batch) -> torch.Tensor:
+    """[n, hidden], before each response token."""
+    hidden = _hidden_states(model, batch)
+    return hidden.index_select(0, batch.predictors.to(hidden.device))
 
 
 def _hidden_states(model: Any, batch: Batch) -> torch.Tensor:
@@ -103,14 +110,15 @@ def _hidden_states(model: Any, batch: Batch) -> torch.Tensor:
 def _own_logits(model: Any, batch: Batch) -> torch.Tensor:
     """[n, vocabulary]: what the model itself says before each response token.
 
-    They exist for all columns in which any row of the batch predicts a response token.
+    They exist from the first column in which any row of the batch predicts a response token.
     """
     width = batch.input_ids.shape[1]
     rows, columns = batch.predictors // width, batch.predictors % width
     if "logits_to_keep" not in inspect.signature(model.forward).parameters:
         return model(**batch.inputs(model)).logits[rows, columns]
-    wanted, places = columns.unique(return_inverse=True)
-    return model(**batch.inputs(model), logits_to_keep=wanted).logits[rows, places]
+    # Not a tensor of columns: accelerate would move it to the first GPU, and it indexes states on the last.
+    first = int(columns.min()) if len(columns) else width - 1
+    return model(**batch.inputs(model), logits_to_keep=width - first).logits[rows, columns - first]
 
 
 class RewardScorer(nn.Module):

@@ -1,5 +1,6 @@
-"""The newest vLLM that the extra `gpu` allows: it installs, and takes the engine's arguments on a simulated H100."""
+"""The newest versions that the extra `gpu` allows: vLLM takes our arguments on a simulated H100, and a search runs."""
 
+import json
 import os
 import re
 import subprocess
@@ -78,6 +79,35 @@ def configurations(model: str, adapter: str) -> None:
     print("checked vLLM", vllm.__version__)
 
 
+def search(model: str, folder: str) -> None:
+    """Runs in the new environment, on CPUs: Ray Data, DeepSpeed under Ray Train, PEFT and the transformers engine."""
+    import transformers
+
+    import rayflow
+    from tests.pipeline.test_search import NO_LIMITS, settings_of
+
+    scorer = transformers.AutoModelForSequenceClassification.from_pretrained(model, num_labels=1)
+    for part in (scorer, transformers.AutoTokenizer.from_pretrained(model)):
+        part.save_pretrained(f"{folder}/reward")
+    # The trained model breaks this limit, so that an average is measured too.
+    choose = {"limits": NO_LIMITS | {"max_drift": 1e-4}, "scales": [0.001]}
+    train = {
+        "loss": "dpo",
+        "adapter": {"rank": 4},
+        "stay_close": 1,
+        "learning_rate": [1e-2],
+        "choose": choose,
+    }
+    settings = settings_of(Path(folder), model, **train)
+    del settings["prompts"]["evaluation"]
+    settings["reward"] = {"kind": "classifier", "model": f"{folder}/reward"}
+    settings["compute"] = {"resident_workers": False, "train": {"num_workers": 2, "num_cpus": 0.5}}
+    summary = json.loads((rayflow.run(settings).folder / "summary.json").read_text())
+    _, trained, average = summary["choice"]["candidates"]
+    assert trained["drift"] > 1e-4 > average["drift"]
+    print("searched with transformers", transformers.__version__)
+
+
 def driver_without_devices(home: Path) -> str:
     """vLLM's kernels link against CUDA's driver. Each of its functions returns CUDA_ERROR_NO_DEVICE."""
     symbols = subprocess.check_output(["nm", "-Du", *home.glob("lib/*/site-packages/vllm/*.so")], text=True)
@@ -87,7 +117,7 @@ def driver_without_devices(home: Path) -> str:
 
 
 @pytest.mark.slow
-def test_the_newest_allowed_vllm_builds_the_engines_configurations(tiny_model, tmp_path):
+def test_the_newest_allowed_versions_configure_an_engine_and_run_a_search(tiny_model, tmp_path, ray_home):
     # uv, since pip takes a quarter of an hour for these 9 GB. The variable names an environment to reuse.
     home = Path(os.environ.get("RAYFLOW_TEST_GPU_VENV") or tmp_path / "venv")
     python = home / "bin/python"
@@ -103,7 +133,11 @@ def test_the_newest_allowed_vllm_builds_the_engines_configurations(tiny_model, t
         code = f"from {__name__} import configurations; configurations({tiny_model!r}, '{tmp_path}/adapter')"
         environment = os.environ | {"LD_LIBRARY_PATH": str(tmp_path), "PYTHONPATH": str(ROOT)}
         done = subprocess.run([python, "-c", code], env=environment, capture_output=True, text=True)
+        code = f"from {__name__} import search; search({tiny_model!r}, '{tmp_path}')"
+        environment = os.environ | {"PYTHONPATH": str(ROOT), "HOME": str(ray_home)}
+        searched = subprocess.run([python, "-c", code], env=environment, capture_output=True, text=True)
     finally:
         subprocess.run(["rm", "-rf", tmp_path / "venv"], check=True)
     assert done.returncode == 0, done.stderr[-3000:]
     assert "checked vLLM 0.36." in done.stdout
+    assert "searched with transformers 5.27." in searched.stdout, searched.stdout + searched.stderr[-3000:]

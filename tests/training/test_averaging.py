@@ -12,6 +12,7 @@ from transformers import AutoModelForCausalLM
 from rayflow.models.loading import load_model
 from rayflow.models.resolve import check_model_folder, damaged_files
 from rayflow.training.averaging import why_not_averaged, write_average, write_start
+from rayflow.training.backends.rounding import master_of
 from rayflow.training.checkpoints import write_checksums
 from tests.conftest import build_tiny_model
 from tests.training.helpers import write_adapter
@@ -39,6 +40,19 @@ def test_updates_of_one_bfloat16_step_are_kept_in_proportion(tmp_path: Path, tin
     write_average(str(tmp_path / "start"), tmp_path / "trained", 0.3, tmp_path / "average")
     moved = weights(tmp_path / "average") != weights(tmp_path / "start")
     assert float(moved.float().mean()) == pytest.approx(0.3, abs=0.01)
+
+
+def test_an_average_rounds_independently_of_training(tmp_path: Path, tiny_model: str) -> None:
+    model = AutoModelForCausalLM.from_pretrained(tiny_model, dtype=torch.bfloat16)
+    model.save_pretrained(tmp_path / "start")
+    for each in model.parameters():
+        each.data = (master_of(each, "stochastic") + 2e-5).bfloat16()
+    model.save_pretrained(tmp_path / "trained")
+    write_average(str(tmp_path / "start"), tmp_path / "trained", 0.3, tmp_path / "average")
+    start, trained, average = (
+        weights(tmp_path / each).detach().float() for each in ("start", "trained", "average")
+    )
+    assert float((average - start).sum() / (trained - start).sum()) == pytest.approx(0.3, abs=0.03)
 
 
 def test_the_average_of_a_new_adapter_scales_its_update(tmp_path: Path, tiny_model: str) -> None:

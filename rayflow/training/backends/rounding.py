@@ -26,12 +26,13 @@ _CPU_CHUNK = 2**18
 """Elements whose temporaries stay in a CPU's cache."""
 
 
-def master_of(weight: torch.Tensor, rounding: Rounding) -> torch.Tensor:
+def master_of(weight: torch.Tensor, rounding: Rounding, salt: int = 0) -> torch.Tensor:
     """The float32 master weight with which a weight starts. Rounded to nearest, it is that weight.
 
     Args:
         weight: any dtype; only bfloat16 gets an offset. Equal weights get equal offsets, on every worker.
         rounding: "nearest" adds no offset.
+        salt: for offsets that are independent of training's.
     """
     weight = weight.detach()
     master = weight.to(torch.float32, copy=True, memory_format=torch.contiguous_format)
@@ -40,7 +41,7 @@ def master_of(weight: torch.Tensor, rounding: Rounding) -> torch.Tensor:
     size = _CPU_CHUNK if weight.device.type == "cpu" else max(1, weight.numel())
     chunks = weight.flatten().view(torch.int16).split(size)
     # Seeded by the values: a later round, which starts from other weights, draws other offsets.
-    generator = torch.Generator(weight.device).manual_seed(sum(int(bits.sum()) for bits in chunks))
+    generator = torch.Generator(weight.device).manual_seed(salt + sum(int(bits.sum()) for bits in chunks))
     for bits, part in zip(chunks, master.view(-1).view(torch.int32).split(size), strict=True):
         part.add_(_offsets(bits, generator))
     return master
