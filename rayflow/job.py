@@ -237,7 +237,8 @@ def _report(plan: Plan, console: Console) -> tuple[Place, str]:
     console.print(f"\n{verbatim(lead)}")
     if (model := trained_model(plan)) is not None:
         console.print(f"[bold]Model:[/] {verbatim(model)}", soft_wrap=True)
-        console.print(f"[bold]Serve it:[/] {verbatim(serve_command(model))}", soft_wrap=True, highlight=False)
+        command = serve_command(model, plan.config.policy_engine)
+        console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
     console.print(f"[bold]Report:[/] {verbatim(path)}", soft_wrap=True)
     return path, lead
 

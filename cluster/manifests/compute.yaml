@@ -38,6 +38,7 @@ compute:
     num_gpus: 1
     resources:
       trainer: 1
+  evaluate_on_trainers: true
   nodes:
   - name: head
     count: 1

@@ -48,6 +48,7 @@ data:
         num_gpus: 1
         resources:
           trainer: 1
+      evaluate_on_trainers: true
       nodes:
       - name: head
         count: 1

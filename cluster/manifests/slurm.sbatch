@@ -41,12 +41,17 @@ compute:
     num_cpus: 4.0
     num_gpus: 1
     resources: {reward: 1}
-  reference: &id001
+  reference:
     num_workers: 8
     num_cpus: 4.0
     num_gpus: 1
     resources: {trainer: 1}
-  train: *id001
+  train:
+    num_workers: 8
+    num_cpus: 4.0
+    num_gpus: 1
+    resources: {trainer: 1}
+  evaluate_on_trainers: true
   nodes:
   - name: sampler
     count: 2

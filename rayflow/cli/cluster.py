@@ -131,10 +131,7 @@ def render(
     options = load_options(data, set_, ClusterOptions, "The cluster")
     if config is not None:
         options = sized_for(options, config)
-    sizes = {"storage", "local_storage"} - options.model_fields_set
-    changes: dict[str, Any] = (
-        {k: v for k, v in _volumes(options, config).items() if k in sizes} if sizes else {}
-    )
+    changes: dict[str, Any] = _sizes_for_model(options, config)
     changes["patches"] = (*options.patches, *(each for path in patch or () for each in _read_patches(path)))
     options = options.model_copy(update=changes)
     platforms = (platform,) if platform else PLATFORMS
@@ -254,11 +251,13 @@ def _of_job(path: Path) -> dict[str, Any]:
     return told | (_of_sampling(job, list(job.rewards.values())) if isinstance(job, EvaluateConfig) else {})
 
 
-def _volumes(options: ClusterOptions, config: Path | None) -> dict[str, str]:
-    """Sizes of the shared volume and of a pod's disk, where the model and checkpoints need more than the default."""
-    from rayflow.config import load_config, schema_of
-    from rayflow.runtime.gpu_specs import GIB
-    from rayflow.training.memory import checkpoint_bytes, model_size
+def _sizes_for_model(options: ClusterOptions, config: Path | None) -> dict[str, Any]:
+    """The settings that follow from the model's size, unless they are set: disks, and the reference's GPUs."""
+    from rayflow.cluster.platform_options import size_in_gib
+    from rayflow.config import RunConfig, load_config, schema_of
+    from rayflow.models.device_map import num_gpus_for
+    from rayflow.runtime.gpu_specs import GIB, gpu_called
+    from rayflow.training.memory import checkpoint_bytes, model_size, saved_bytes
     from rayflow.training.options import TrainOptions
 
     job = None if config is None else load_config(config, None, schema_of(config))
@@ -269,12 +268,33 @@ def _volumes(options: ClusterOptions, config: Path | None) -> dict[str, str]:
     train = getattr(job, "train", None)
     training = train if isinstance(train, TrainOptions) else TrainOptions()
     kept = training.keep_checkpoints + 1  # one is written before the oldest goes
-    found = {}
-    for name, checkpoints, least in (("storage", kept, _LEAST_VOLUME), ("local_storage", 1, _LEAST_LOCAL)):
-        needed = (checkpoints * checkpoint_bytes(size, training) + 2 * size.stored) / GIB
-        if (wanted := math.ceil(1.25 * needed / 100) * 100) > least:
+    # A search holds up to four trained models. With a bucket, a node has copies of those that it has measured.
+    saved = max(size.stored, 4 * saved_bytes(size, training)) if training.searches else size.stored
+    needed = {
+        name: (checkpoints * checkpoint_bytes(size, training) + size.stored + saved) / GIB
+        for name, checkpoints in (("storage", kept), ("local_storage", 1))
+    }
+    found: dict[str, Any] = {}
+    for name, least in (("storage", _LEAST_VOLUME), ("local_storage", _LEAST_LOCAL)):
+        if (wanted := math.ceil(1.25 * needed[name] / 100) * 100) > least:
             found[name] = f"{wanted}Gi"
-    return found
+    if options.runs_dir:
+        limits = {"ephemeral_storage": needed["local_storage"]}
+        if (
+            training.searches
+        ):  # the driver reads the starting model and a trained one, and writes their average
+            limits["head_ephemeral_storage"] = 3 * size.stored / GIB
+            found["head_ephemeral_storage"] = f"{20 + math.ceil(3 * size.stored / GIB)}Gi"
+        for name in sorted(limits.keys() & options.model_fields_set):
+            if (given := getattr(options, name)) and size_in_gib(given) < limits[name]:
+                _warn(
+                    f"{name} is {given}, and the job may keep {limits[name]:.0f} GiB on that disk. Kubernetes evicts a "
+                    "pod above its limit: raise it."
+                )
+    if gpu := gpu_called(options.gpu_type):
+        weights = size.loaded(job.reference.precision if isinstance(job, RunConfig) else "auto")
+        found["gpus_per_reference"] = num_gpus_for(weights, [gpu.memory] * options.gpus_per_node) or 1
+    return {name: value for name, value in found.items() if name not in options.model_fields_set}
 
 
 def _of_sampling(job: RunConfig | EvaluateConfig, given: list[Any]) -> dict[str, Any]:

@@ -28,6 +28,7 @@ from rayflow.cluster.job_log import LOG_DIR, log_dir
 from rayflow.cluster.job_server import NAME, ROOT
 from rayflow.cluster.job_volume import config_map_content, config_map_name, job_location, with_job_volume
 from rayflow.cluster.sizing import (
+    IDLE_SECONDS,
     RAY_VERSION,
     SHARED,
     WORKDIR,
@@ -42,7 +43,6 @@ from rayflow.schedule.ledger import Schedule
 from rayflow.schedule.server import GRACE
 from rayflow.storage.bucket.credentials import INSTANCE
 
-_IDLE_SECONDS = 300
 _KEEP_SECONDS, _KEEP_QUEUED_SECONDS = 3600, 60
 """How long a cluster outlives its job. One of a fixed size keeps its GPUs for so long."""
 _PRE_RUNNING_SECONDS = 2 * 3600
@@ -53,7 +53,7 @@ _JOB_ENV = {"RAY_JOB_STOP_WAIT_TIME_S": "60"}
 
 _UTC = ("UTC", "Etc/UTC")
 _HEAD_STORAGE = "10Gi"
-"""Ray's logs, tokenizers and shards; the head holds no weights."""
+"""Ray's logs, tokenizers and shards. In a search the head also averages models."""
 
 _START_WITHIN_SECONDS = 6 * 3600
 _HELD_BACK, _OVER_BUDGET, _CRASHED, _BUSY, _DEADLINE = 3, 4, 70, 75, 124
@@ -233,7 +233,7 @@ def _autoscaling(options: ClusterOptions) -> dict[str, Any]:
         "enableInTreeAutoscaling": True,
         "autoscalerOptions": {
             "version": "v2",
-            "idleTimeoutSeconds": _IDLE_SECONDS,
+            "idleTimeoutSeconds": IDLE_SECONDS,
             "resources": with_storage(resources, SMALL_STORAGE) if options.ephemeral_storage else resources,
             "securityContext": _container_security(),
         },
@@ -420,7 +420,9 @@ def head_pod(options: ClusterOptions) -> Manifest:
     ]
     # As many CPUs again as Ray may give to tasks: the driver, the job server and the scheduler need their own.
     size = {"cpu": str(2 * options.head_cpus), "memory": f"{options.head_memory}Gi"}
-    container["resources"] = {"limits": size, "requests": size | _ephemeral(options, _HEAD_STORAGE)}
+    is_sized = "head_ephemeral_storage" in options.model_fields_set
+    disk = _ephemeral(options, options.head_ephemeral_storage if is_sized else _HEAD_STORAGE)
+    container["resources"] = {"limits": size, "requests": size | disk}
     return _template(options, "head", container)
 
 

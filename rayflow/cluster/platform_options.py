@@ -59,6 +59,13 @@ Variable = Annotated[str, _matching(r"[A-Za-z_]\w*", "the name of an environment
 Size = Annotated[Text, _matching(r"[1-9]\d*[KMGT]i?", "a size with a unit, such as 200Gi")]
 
 
+def size_in_gib(size: str) -> float:
+    """Of a Kubernetes quantity such as 200Gi, 1T or a number of bytes."""
+    number, unit = size.rstrip("KMGTi"), size.lstrip("0123456789")
+    base = 1024 if unit.endswith("i") else 1000
+    return int(number) * base ** " KMGT".index(unit[:1] or " ") / 2**30
+
+
 class Toleration(Options):
     """A pod's toleration, in Kubernetes' form or written as a taint: `key=value:NoSchedule`, `key:NoSchedule`.
 
@@ -163,7 +170,8 @@ class PlatformOptions(Options):
         deadline: time limit of a job, in seconds or as a duration such as 6h. If unset, no limit.
         ephemeral_storage: ephemeral storage request and limit of each worker pod. If set, the other containers get
             a request and limit too.
-        head_ephemeral_storage: ephemeral storage request and limit of the head pod, if `ephemeral_storage` is set.
+        head_ephemeral_storage: ephemeral storage of the head pod: a request with `runs_dir`, and also a limit with
+            `ephemeral_storage`. If unset, a search in a bucket gets room for three models.
         env: environment variables of the Ray pods. Secrets are rejected: use `secret_env`.
         secret_env: environment variables from Secrets, as {HF_TOKEN: SECRET/KEY}. KEY defaults to the variable's name.
         workdir: working directory of a job in the pods. If unset, the configuration's directory if that is on the

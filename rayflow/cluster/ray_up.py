@@ -7,14 +7,15 @@ from typing import Any
 
 from rayflow.cluster.customize import Manifest, patched
 from rayflow.cluster.kubernetes import CACHES, USER, bucket_variables
-from rayflow.cluster.sizing import SHARED, ClusterOptions, Group, find_gpu, groups
+from rayflow.cluster.platform_options import size_in_gib
+from rayflow.cluster.sizing import IDLE_SECONDS, SHARED, ClusterOptions, Group, find_gpu, groups
 from rayflow.errors import ConfigError
 
 DEFAULT_GPU = "H100"
 _HOME = "/home/rayflow"
 _HEAD_INSTANCES = {8: "m7i.4xlarge", 16: "m7i.8xlarge", 32: "m7i.16xlarge"}
 """By the CPUs for tasks, which are half of the machine's."""
-_DISK_GB = 500
+_DISK_GB, _IMAGE_GB = 500, 100
 _RDMA = ["--ulimit memlock=-1", "$(test -d /dev/infiniband && echo --device=/dev/infiniband)"]
 """With which NCCL reaches EFA or InfiniBand from a container; the machine's shell looks whether there is any."""
 
@@ -33,7 +34,7 @@ def ray_up(options: ClusterOptions) -> Manifest:
     made = {
         "cluster_name": options.name,
         "max_workers": sum(group.count for group in groups(options)),
-        "idle_timeout_minutes": 5,
+        "idle_timeout_minutes": IDLE_SECONDS // 60,
         "provider": {"type": "aws", "region": options.region, "cache_stopped_nodes": False},
         "auth": {"ssh_user": "ubuntu"},
         "docker": {
@@ -107,7 +108,9 @@ def _instance(options: ClusterOptions, group: Group) -> tuple[str, dict[str, int
 def _node_type(
     options: ClusterOptions, instance: str, resources: dict[str, int], most: int, spot: bool = False
 ) -> dict[str, Any]:
-    disk = {"DeviceName": "/dev/sda1", "Ebs": {"VolumeSize": _DISK_GB, "VolumeType": "gp3"}}
+    models = size_in_gib(options.local_storage if most else options.head_ephemeral_storage)
+    size = max(_DISK_GB, _IMAGE_GB + round(models)) if options.runs_dir else _DISK_GB
+    disk = {"DeviceName": "/dev/sda1", "Ebs": {"VolumeSize": size, "VolumeType": "gp3"}}
     return {
         "min_workers": 0,
         "max_workers": most,

@@ -23,6 +23,8 @@ WORKDIR = "/opt/rayflow"
 """The project's folder in the images."""
 SHARED = "/shared"
 """Where every machine mounts the shared storage."""
+IDLE_SECONDS = 300
+"""After which the autoscaler releases a node without workers."""
 
 _SAMPLERS_PER_SCORER = 4
 """Of a reward on CPUs: at 20 responses a second from each sampler, a scorer has 12 ms for one."""
@@ -44,6 +46,7 @@ class ClusterOptions(PlatformOptions):
         gpus_per_node: maximum number of GPUs per node.
         gpu_type: GPU model, such as H100 (all names: `rayflow cluster render --help`). If unset, any GPU.
         tensor_parallel: tensor parallel size: the GPUs per sampling engine.
+        gpus_per_reference: GPUs of each worker of the reference pass. If unset, as many as the model needs.
         engine: kind of the sampling engine. Memory settings for a fractional GPU are written for vLLM.
         reward: type of reward to size for. "model" scores single responses. "pairwise" loads its model a second time,
             for labels. "none" is a function or a server, and needs no GPU.
@@ -101,6 +104,7 @@ class ClusterOptions(PlatformOptions):
     gpus_per_node: int = Field(default=8, gt=0)
     gpu_type: str | None = None
     tensor_parallel: int = Field(default=1, gt=0)
+    gpus_per_reference: int = Field(default=1, gt=0)
     engine: str = "vllm"
     reward: Literal["model", "pairwise", "none"] = "model"
     gpus_scoring: float | None = Field(default=None, gt=0)
@@ -303,16 +307,22 @@ def _split(options: ClusterOptions) -> tuple[dict[str, Any], dict[str, Any]]:
     return {}, {
         "sample": _pool(options, sampling // spread, spread, "sampler") | {"in_flight": options.in_flight},
         **_reward_pools(options, options.gpus_reward, "reward"),
-        "reference": trainers,
+        "reference": _reference_pool(options, "trainer"),
         "train": trainers,
+        "evaluate_on_trainers": groups(options)[-1].gpus % spread == 0,
     }
+
+
+def _reference_pool(options: ClusterOptions, group: str | None = None) -> dict[str, Any]:
+    nodes = groups(options)[-1]
+    gpus = min(options.gpus_per_reference, nodes.gpus)
+    return _pool(options, nodes.count * (nodes.gpus // gpus), gpus, group)
 
 
 def _shared(options: ClusterOptions) -> tuple[dict[str, Any], dict[str, Any]]:
     """The same where the stages take turns: sampling and scoring are one stream, and divide the GPUs."""
     total, spread = options.gpus or 0, options.tensor_parallel
-    everything = _pool(options, total, 1)
-    after = {"reference": everything, "train": everything}
+    after = {"reference": _reference_pool(options), "train": _pool(options, total, 1)}
     if options.reward == "none":
         sample = _pool(options, total // spread, spread) | {"in_flight": options.in_flight}
         return {}, {"sample": sample, **_reward_pools(options, 0), **after}

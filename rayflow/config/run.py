@@ -306,8 +306,10 @@ class ComputeOptions(Options):
         stall_minutes: on Ray, a stage without progress for this long fails, and can be resumed. Tokens, rows, training
             steps and checkpoint I/O count as progress. Set it above a model's load time. 0 disables the timeout.
         resident_workers: keep Ray, engines, rewards and trainers running between steps and rounds, and load new weights
-            into them. Their CPUs and GPUs then stay reserved for the whole run. "auto": in rounds, in a search,
-            or if the run samples with vLLM and trains on this machine's CPUs, with memory to spare.
+            into them. Their CPUs and GPUs then stay reserved for the whole run. "auto": only on one machine with
+            at most one GPU in use. Other runs use Ray Data and Ray Train.
+        evaluate_on_trainers: measure trained models on the trainers' node group, in a search and in the evaluation.
+            Pinned pools then take the `resources` of `train`, with as many workers as fit on its GPUs.
     """
 
     runner: Literal["ray", "local"] = "ray"
@@ -325,6 +327,7 @@ class ComputeOptions(Options):
     nodes: tuple[NodeOptions, ...] = ()
     stall_minutes: float = Field(default=60.0, ge=0)
     resident_workers: Annotated[bool | Literal["auto"], Earlier(absent="auto")] = "auto"
+    evaluate_on_trainers: Annotated[bool, Earlier(absent=False)] = False
 
     @field_validator("train")
     @classmethod

@@ -29,6 +29,7 @@ from typing import Any, NamedTuple
 from rayflow.errors import ConfigError, ModelError
 from rayflow.models.chat.tokenizer import read_tokenizer
 from rayflow.runtime.threads import ahead
+from rayflow.storage.bucket.cache import forget_deleted_models
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.files import FileDigests, read_json
 from rayflow.storage.paths import Place, as_place, forget_local, is_url, local, width_of
@@ -706,7 +707,8 @@ def fetched(model: str) -> str:
     """
     path = resolve_model(model)
     if is_url(path):
-        here = local(folder := as_place(path), _is_read)
+        forget_deleted_models(folder := Bucket.of(path))
+        here = local(folder, _is_read)
         if damaged := list(filter(_is_read, damaged_files(here))):
             forget_local(folder)  # it may be the copy alone
             _refuse_damaged(folder, damaged)

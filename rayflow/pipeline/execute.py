@@ -25,6 +25,7 @@ from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
 from rayflow.pipeline.checks.spend import print_planned_calls, print_spent
 from rayflow.pipeline.estimates import store_estimates
+from rayflow.pipeline.guests import guests_of
 from rayflow.pipeline.plan import Plan, check_before, stored_stages
 from rayflow.pipeline.progress.listing import StageListing
 from rayflow.pipeline.progress.monitor import ProgressMonitor, stopwatch
@@ -35,13 +36,11 @@ from rayflow.pipeline.run_dir import open_run, store_config
 from rayflow.pipeline.runners.base import OnStep, Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, Step, WholeStage
-from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.score import guard_advice
-from rayflow.pipeline.stages.set_aside import SetAsideStage
 from rayflow.pipeline.user_code.changes import CodeCheck, check_code, edits_since
 from rayflow.runtime.signals import stoppable
 from rayflow.storage.artifact import Artifact, Manifest
-from rayflow.storage.paths import Place
+from rayflow.storage.paths import Place, delete
 
 
 class Pipeline:
@@ -222,27 +221,12 @@ class Pipeline:
     def _guests(
         self, stages: Sequence[ShardStage], later: Sequence[Sequence[Stage]]
     ) -> list[list[ShardStage]]:
-        """Streams of later steps that can go through the workers of this one, with the models that these hold.
-
-        So a policy's engine is started once for the training prompts, those of the evaluation and the benchmarks. A
-        guest reads only what is committed, and prompts, which are read here.
-        """
+        """The streams of `guests_of`, whose prompts are read here."""
         plan, found = self._plan, []
-        for step in later:
-            todo = [stage for stage in step if not plan.artifacts[stage.name].committed]
-            served = len(todo) <= len(stages) and all(
-                isinstance(stage, ShardStage) and host.serves(stage)
-                for host, stage in zip(stages, todo, strict=False)
-            )
-            own = {stage.name for stage in todo}
-            if not todo or not served:
-                continue
-            read = dict.fromkeys(name for stage in todo for name in plan.inputs(stage) if name not in own)
-            awaited = [plan.stages[name] for name in read if not plan.artifacts[name].committed]
-            if all(isinstance(stage, PromptStage | SetAsideStage) for stage in awaited):
-                for stage in awaited:
-                    self._run_whole(stage)
-                found.append(todo)
+        for todo, awaited in guests_of(plan, stages, later, lambda name: plan.artifacts[name].committed):
+            for stage in awaited:
+                self._run_whole(stage)
+            found.append(todo)
         return found
 
     def _run_streams(self, streams: Sequence[Sequence[ShardStage]]) -> None:
@@ -307,6 +291,11 @@ class Pipeline:
 
     def _run_inner(self, steps: Sequence[Step], folder: Place) -> dict[str, Artifact]:
         """See `StageContext.run_steps`. They use the runner and the account of the stage that asks."""
+        measured = [Artifact(path.parent) for path in folder.glob("[0-9][0-9]-*/stage.json")]
+        if not all(map(_is_intact, measured)):  # `rayflow verify` reads only the run's own stages
+            self._console.print(f"[yellow]{verbatim(folder)} has damaged files:[/] it is measured again.")
+            for artifact in sorted(measured, key=lambda each: each.folder.name, reverse=True):
+                delete(artifact.folder, first=("manifest.json",))
         inner = copy.copy(self)
         inner._plan, inner._is_inner, inner._with_failures = self._plan.inner(steps, folder), True, []
         artifacts = inner._plan.artifacts
@@ -344,6 +333,15 @@ class _Stream:
     earlier: list[float]
     num_shards: int
     pending: list[int]
+
+
+def _is_intact(artifact: Artifact) -> bool:
+    try:
+        if artifact.identity is not None and artifact.committed:
+            artifact.manifest()
+    except ArtifactError:
+        return False
+    return not any(map(artifact.shards.damage, artifact.shards.committed()))
 
 
 def _one_stream(streams: Sequence[_Stream]) -> tuple[list[ShardWorker], list[int]]:

@@ -64,7 +64,8 @@ def place(plan: Plan) -> dict[str, Counter[str]]:
     placed: dict[str, Counter[str]] = {}
     if nodes:
         is_local = plan.config.compute.runner == "local"  # it runs the stages of a stream one at a time
-        for step in [(stage,) for stage in plan.stages.values()] if is_local else plan.steps:
+        steps = [*plan.steps, *(step for stage in plan.stages.values() for step in stage.inner_steps)]
+        for step in [(stage,) for each in steps for stage in each] if is_local else steps:
             placed |= _place_step(step, nodes)
     return placed
 
@@ -168,18 +169,46 @@ def gpus_at_once(plan: Plan, left: Collection[str]) -> Iterator[str]:
 
 
 def unused_gpus(plan: Plan) -> Iterator[str]:
-    """A warning where even the largest step leaves GPUs idle, of `compute.nodes` or of this machine."""
-    compute = plan.config.compute
-    have = sum(node.count * node.num_gpus for node in compute.nodes)
-    if not (compute.nodes or compute.address or os.environ.get("RAY_ADDRESS")) and is_installed("vllm"):
-        have = num_gpus()
-    asked = [[s.pool.most_workers * s.num_gpus for s in step if s.pool] for step in plan.steps]
-    used = math.ceil(max(map(sum, asked), default=0))
-    if used < have and compute.runner == "ray":
+    """A warning where GPUs that no step asks for stay idle, of `compute.nodes` or of this machine."""
+    have = planned_gpus(plan)
+    # Pools on different node groups take turns, so each group counts with its own largest step.
+    most: Counter[frozenset[str]] = Counter()
+    for step in plan.steps:
+        asked: Counter[frozenset[str]] = Counter()
+        for pool in filter(None, (stage.pool for stage in step)):
+            asked[frozenset(pool.resources)] += _units(pool.most_workers * pool.num_gpus)
+        most |= asked
+    used = math.ceil(most.total() / _UNIT)
+    if used < have:
         yield (
             f"The job uses {f'at most {used}' if used else 'none'} of {count(have, 'GPU')}. Set num_gpus: 1 and "
             f"num_workers in compute.sample, compute.reference and compute.train."
         )
+
+
+def planned_gpus(plan: Plan) -> int:
+    """The GPUs that Ray will have, as far as that is known without asking a cluster."""
+    compute = plan.config.compute
+    if compute.runner != "ray":
+        return 0
+    if not (compute.nodes or compute.address or os.environ.get("RAY_ADDRESS")) and is_installed("vllm"):
+        return num_gpus()
+    return sum(node.count * node.num_gpus for node in compute.nodes)
+
+
+def models_on_cpus(stages: Iterable[Stage], gpus: float) -> str:
+    """What to say of stages that hold a model and ask for no GPU where Ray has some; "" if there are none."""
+    slow = [
+        stage.name
+        for stage in stages
+        if gpus and stage.pool and stage.resources() and not stage.num_gpus and stage.models
+    ]
+    if not slow:
+        return ""
+    return (
+        f"Ray has {gpus:g} GPUs, and these stages request none and run on the CPU: {', '.join(slow)}. Give "
+        "their pools num_gpus in the compute block."
+    )
 
 
 OTHER_MACHINES = "set compute.address to a cluster"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Any
@@ -11,12 +12,13 @@ from typing import Any
 import psutil
 from rich.console import Console
 
-from rayflow.config import PoolOptions, RunConfig
+from rayflow.config import ComputeOptions, PoolOptions, RunConfig
 from rayflow.config.run import WorkerRange
 from rayflow.core.formatting import memory, verbatim
 from rayflow.errors import RayflowError
 from rayflow.pipeline.execute import make_runner
 from rayflow.pipeline.runners.base import Runner
+from rayflow.pipeline.runners.executors import LOCAL, RAY_DATA, RAY_TRAIN, RESIDENT
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.runners.resident import Residents, role_of
 from rayflow.pipeline.stages.base import ShardStage, Stage
@@ -44,18 +46,17 @@ def runners(config: RunConfig, steps: Steps, console: Console, dry_run: bool = F
         config: of the whole run.
         steps: of all its rounds.
         console: told why workers restart where they were meant to stay.
-        dry_run: only tell that.
+        dry_run: only tell that, and name the executor.
     """
     compute = config.compute
     steps = [*steps, *(inner for step in steps for stage in step for inner in stage.inner_steps)]
-    wanted = compute.resident_workers
-    if wanted == "auto":
-        wanted = (
-            config.rounds.num > 1 or config.train.searches or (not dry_run and is_laptop_run(config, steps))
-        )
+    wanted = wants_residents(config, steps)
     if wanted and (reason := why_not_resident(config, steps)):
         console.print(f"[yellow]Workers restart at every step:[/] {verbatim(reason)}.", soft_wrap=True)
         wanted = False
+    if dry_run:
+        on_ray = RESIDENT if wanted else f"{RAY_DATA} and {RAY_TRAIN}"
+        console.print(f"Executor: {LOCAL if compute.runner == 'local' else on_ray}.", highlight=False)
     if dry_run or not wanted:
         yield make_runner
     elif compute.runner == "local":
@@ -69,16 +70,40 @@ def runners(config: RunConfig, steps: Steps, console: Console, dry_run: bool = F
             yield lambda each: RayRunner(each.compute, each.root / "logs", pool)
 
 
+def wants_residents(config: RunConfig, steps: Steps) -> bool:
+    """`compute.resident_workers`, with "auto" decided.
+
+    Resident workers save startup time on one small machine. They keep every GPU reserved, and one loss ends them all.
+    """
+    compute = config.compute
+    if compute.resident_workers != "auto":
+        return compute.resident_workers
+    if compute.runner == "ray" and (_is_cluster(compute) or _resident_gpus(steps) > 1):
+        return False
+    return config.rounds.num > 1 or config.train.searches or is_laptop_run(config, steps)
+
+
+def _resident_gpus(steps: Steps) -> float:
+    """Pools with equal `num_gpus` take turns on the same workers."""
+    most: Counter[float] = Counter()
+    for step in steps:
+        most |= Counter(pool.num_gpus for _, pool in _pools([step]) for _ in range(pool.most_workers))
+    return sum(gpus * workers for gpus, workers in most.items())
+
+
+def _is_cluster(compute: ComputeOptions) -> bool:
+    ray = sys.modules.get("ray")
+    is_joined = ray is not None and ray.is_initialized()
+    return bool(compute.address or compute.nodes or os.environ.get("RAY_ADDRESS") or is_joined)
+
+
 def is_laptop_run(config: RunConfig, steps: Steps) -> bool:
     """Whether a run samples with vLLM and trains, on this machine's CPUs, with memory to spare for resident workers.
 
     Startup is a large part of such a run. On a cluster it is not, and Ray Data and Ray Train recover from lost nodes.
     """
     compute, pools = config.compute, _pools(steps)
-    ray = sys.modules.get("ray")
-    if compute.address or compute.nodes or os.environ.get("RAY_ADDRESS") or (ray and ray.is_initialized()):
-        return False
-    if compute.runner != "ray" or any(pool.num_gpus for _, pool in pools):
+    if _is_cluster(compute) or compute.runner != "ray" or any(pool.num_gpus for _, pool in pools):
         return False
     samples = any(
         isinstance(stage, SampleStage) and stage.engine_options.kind == "vllm" for stage, _ in pools

@@ -25,6 +25,7 @@ from rayflow.core.options import KindOptions
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.estimates import Estimate, read_estimates
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.runners.executors import LOCAL, read_executors
 from rayflow.pipeline.stages.prompts import SOURCES
 from rayflow.report.spend import SpendSection, spend_section
 from rayflow.report.unfinished import Progress, progress_of
@@ -117,6 +118,7 @@ class JobReport:
         config_yaml: the resolved configuration as YAML.
         versions: package or tool -> version.
         progress: of a job that is running or was interrupted.
+        executors: what ran its stages; empty where that was not recorded.
         spend: on endpoints; None if no request was sent.
     """
 
@@ -130,6 +132,7 @@ class JobReport:
     versions: Mapping[str, str] = field(default_factory=dict)
     progress: Progress | None = None
     spend: SpendSection | None = None
+    executors: tuple[str, ...] = ()
 
     @property
     def total_seconds(self) -> float:
@@ -306,6 +309,7 @@ def job_facts(plan: Plan) -> dict[str, Any]:
     config, done = plan.config, committed(plan)
     timings = tuple(timing_of(artifact) for artifact in done.values())
     progress = progress_of(plan)
+    executors = read_executors(config.root / "logs") + ([LOCAL] if config.compute.runner == "local" else [])
     begun = done | {each.name: plan.artifacts[each.name] for each in (progress.stages if progress else ())}
     return {
         "name": config.name,
@@ -323,6 +327,7 @@ def job_facts(plan: Plan) -> dict[str, Any]:
         "timings": timings,
         "estimates": read_estimates(config.root),
         "progress": progress,
+        "executors": tuple(executors),
         "spend": spend_section(config.root, config.budget),
         "config_yaml": config.to_yaml(),
         "versions": _stored_versions(config.root / SUMMARY, timings) or versions(),

@@ -239,7 +239,7 @@ def collect(plan: Plan) -> ReportData:
         position_bias=tuple(position_biases_of(plan, done)),
         folder=str(config.root),
         model_path=str(model or ""),
-        serve=serve_command(model) if model else "",
+        serve=serve_command(model, config.policy_engine) if model else "",
         notes=tuple(found.note for found in shared)
         + tuple(given_notes(plan))
         + (_COMPARED if compared else ())

@@ -11,7 +11,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from rayflow.errors import ConfigError
-from rayflow.runtime.hardware import free_gpu_memory
 from rayflow.training.memory import zero_stages
 from rayflow.training.memory_choice import pass_sizes, reduced
 from rayflow.training.memory_settings import MemorySettings, as_text
@@ -119,4 +118,3 @@ def train_within_memory(
             f"A GPU ran out of memory. Training resumes with {as_text({name: value})} "
             f"(was {str(before[name]).lower()})."
         )
-        free_gpu_memory()  # the local runner's model, which the error's traceback has kept until here

@@ -70,6 +70,12 @@ def first_rate(options: TrainOptions, num_parameters: float, num_steps: int) -> 
     return float(f"{rate * (10 if options.adapter else 1):.0e}")
 
 
+def planned_models(options: TrainOptions) -> tuple[int, int]:
+    """The most trainings of a search, and the averages of its winner."""
+    assert options.choose is not None
+    return len(options.rates) or MAX_TRAININGS, len(options.choose.scales)
+
+
 def winner(candidates: Sequence[Candidate]) -> Candidate:
     """The best candidate within the limits. The first one is the starting model, which wins unless it is beaten."""
     start, best = candidates[0], _best_trained(candidates)

@@ -163,3 +163,15 @@ def test_errors_are_sentences_and_no_key_travels(bucket, proxy, monkeypatch):
             with pytest.raises(BucketError, match=said):
                 call()
     assert KEYS["AWS_SECRET_ACCESS_KEY"].encode() not in pickle.dumps(bucket)
+
+
+def test_a_node_drops_its_copy_of_a_deleted_model_when_it_fetches_another(bucket, tiny_model):
+    from rayflow.models.resolve import fetched
+    from rayflow.storage.paths import as_place, copy
+
+    for name in ("loser", "best", "next"):
+        copy(as_place(tiny_model), bucket / name / "model")
+    loser, best = (as_place(fetched(str(bucket / name / "model"))) for name in ("loser", "best"))
+    (bucket / "loser/model/model.safetensors").unlink()  # as the driver does, on another node
+    fetched(str(bucket / "next/model"))
+    assert best.exists() and not loser.exists()

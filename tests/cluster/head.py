@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shutil
 import socket
@@ -18,6 +19,7 @@ import psutil
 import requests
 
 ROOT = Path(__file__).parents[2]
+_SERVED = {"RAY_agent_register_timeout_ms": "300000", "RAY_worker_niceness": "0", "PYTHONUNBUFFERED": "1"}
 
 
 @dataclass(frozen=True)
@@ -29,12 +31,14 @@ class Head:
         metrics: of its Prometheus endpoint.
         folder: its temporary folder, with all its logs.
         env: environment of a client: home, and the token if there is one.
+        address: that nodes join.
     """
 
     url: str
     metrics: str
     folder: Path
     env: dict[str, str]
+    address: str = ""
 
     def rayflow(self, *arguments: object, **env: str) -> subprocess.CompletedProcess:
         """Run a command of rayflow as a person would, in a process of its own."""
@@ -51,7 +55,9 @@ def _free_ports(number: int) -> list[int]:
 
 
 @contextlib.contextmanager
-def ray_head(token: str | None, num_cpus: int = 3, python: str = sys.executable) -> Iterator[Head]:
+def ray_head(
+    token: str | None, num_cpus: int = 3, python: str = sys.executable, metrics_ms: int = 500
+) -> Iterator[Head]:
     """Start a head, with token authentication or without, and end it with everything that it started."""
     folder = Path(
         tempfile.mkdtemp(prefix="rf-", dir="/tmp")
@@ -85,18 +91,58 @@ def ray_head(token: str | None, num_cpus: int = 3, python: str = sys.executable)
     ]
     command += [f"--{key}={value}" for key, value in options.items()]
     # The cluster must run what is sent to it, not what this machine's repository holds.
-    served = {key: value for key, value in env.items() if key != "PYTHONPATH"} | {
-        "RAY_metrics_report_interval_ms": "500",
-        "RAY_agent_register_timeout_ms": "300000",
-        "RAY_worker_niceness": "0",
-        "PYTHONUNBUFFERED": "1",
-    }
+    served = {key: value for key, value in env.items() if key != "PYTHONPATH"} | _SERVED
+    served["RAY_metrics_report_interval_ms"] = str(metrics_ms)
     with open(folder / "head.log", "w") as log:
         process = subprocess.Popen(command, env=served, stdout=log, stderr=log, start_new_session=True)
-    head = Head(f"http://127.0.0.1:{dashboard}", f"http://127.0.0.1:{metrics}/metrics", folder, env)
+    head = Head(
+        f"http://127.0.0.1:{dashboard}",
+        f"http://127.0.0.1:{metrics}/metrics",
+        folder,
+        env,
+        f"127.0.0.1:{gcs}",
+    )
     try:
         _wait(head, token, process)
         yield head
+    finally:
+        _end(process, folder)
+
+
+@contextlib.contextmanager
+def ray_worker(head: Head, number: int, num_cpus: float, resources: dict, hidden: Path) -> Iterator[None]:
+    """A further node, with a loopback address and a disk of its own. The block's end kills it, as a preemption does.
+
+    Where mount namespaces are allowed, it sees neither the head's files nor the directory `hidden`.
+    """
+    folder = Path(tempfile.mkdtemp(prefix="rf-", dir="/tmp"))
+    env = {key: value for key, value in head.env.items() if key != "PYTHONPATH"} | _SERVED
+    env |= dict.fromkeys(("HOME", "TMPDIR", "XDG_CACHE_HOME"), str(folder))
+    options = {
+        "address": head.address,
+        "node-ip-address": f"127.0.0.{number + 1}",
+        "num-cpus": int(num_cpus),
+        "resources": json.dumps(resources),
+        "object-store-memory": 100_000_000,
+        "dashboard-agent-listen-port": 0,
+        "min-worker-port": 0,
+        "max-worker-port": 0,
+    }
+    command = [sys.executable, "-m", "ray.scripts.scripts", "start", "--block"]
+    command += [f"--{key}={value}" for key, value in options.items()]
+    if subprocess.run(["unshare", "-rm", "true"], capture_output=True).returncode == 0:
+        mounts = 'mount --bind "$HOME" "$1" && mount -t tmpfs none "$2" && shift 2 && exec "$@"'
+        command = ["unshare", "-rm", "sh", "-c", mounts, "sh", head.folder, hidden, *command]
+    with open(folder / "node.log", "w") as log:
+        process = subprocess.Popen(
+            command, env=env, cwd=folder, stdout=log, stderr=log, start_new_session=True
+        )
+    try:
+        deadline = time.monotonic() + 300
+        while "Ray runtime started" not in (said := (folder / "node.log").read_text()):
+            assert time.monotonic() < deadline and process.poll() is None, said[-2000:]
+            time.sleep(0.5)
+        yield
     finally:
         _end(process, folder)
 

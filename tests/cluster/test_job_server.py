@@ -187,8 +187,8 @@ def value(head: Head, name: str, **labels: str) -> float:
 
 @pytest.mark.engine
 @pytest.mark.trainer
-@pytest.mark.long
-def test_a_submitted_job_samples_with_vllm_scores_with_a_model_and_trains_under_ray_train(
+@pytest.mark.slow
+def test_a_submitted_job_evaluates_its_checkpoints_under_ray_train(
     head,
     run_file,
     settings,  # noqa: F811

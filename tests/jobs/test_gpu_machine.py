@@ -94,27 +94,30 @@ def test_the_script_takes_the_build_that_the_machine_can_run(gpus, installed, ex
     assert subprocess.check_output(["bash", script], env=path, text=True).strip() == f"{expected} --no-tests"
 
 
-@pytest.mark.long
+def test_the_smoke_job_takes_the_real_jobs_path_on_one_gpu(machine, tiny_model):
+    output = dry_run(tiny_model, "run", SMOKE)
+    assert "Executor: Ray Data and Ray Train." in output and "Learning rate search: 2 trainings" in output
+    assert "run on the CPU" not in output and "may wait" not in output
+
+
+@pytest.mark.slow
 @pytest.mark.engine
 @pytest.mark.trainer
-@pytest.mark.parametrize("policy", ["tiny", pytest.param("shipped", marks=pytest.mark.slow)])
-def test_the_smoke_job_runs_on_two_cpu_workers(policy, tiny_model, tmp_path, ray_home):
-    settings = [f"compute.{pool}.num_gpus=0" for pool in ("sample", "reference", "train")]
+def test_the_smoke_job_runs_on_two_cpu_workers(tmp_path, ray_home):
+    settings = [f"compute.{pool}.num_gpus=0" for pool in ("sample", "score", "reference", "train")]
+    settings.append("compute.resident_workers=false")  # as with its GPUs
     settings += ["compute.train.num_workers=2", "compute.train.num_cpus=0.5", "compute.sample.num_cpus=0.5"]
     # Less of everything, for two cores.
-    settings += ["prompts.train.limit=4", "prompts.evaluation.limit=2", "train.batch_size=2"]
+    settings += ["prompts.train.limit=6", "prompts.evaluation.limit=2", "train.batch_size=2"]
     settings += ["sample.num_candidates=8", "sample.max_tokens=8", "select.beta.ess=4", "evaluate.drift=null"]
-    if policy == "tiny":
-        settings.append(f"model={tiny_model}")
     command = [sys.executable, "-m", "rayflow", "run", SMOKE, *(f"--set={each}" for each in settings)]
     cache = os.environ.get("HF_HOME", os.path.expanduser("~/.cache/huggingface"))
     environment = os.environ | {"HOME": str(ray_home), "HF_HOME": cache, "HF_HUB_OFFLINE": "0"}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "restart at every step" not in done.stdout + done.stderr
     assert "Set chat: true" not in done.stdout + done.stderr
-    last = tmp_path / "runs/smoke/round-2"
-    summary = json.loads((last / "summary.json").read_text())
-    assert summary["training"]["last_step"] == 2 and {"torch", "deepspeed"} <= summary["versions"].keys()
-    assert "zero_stage=2" in summary["training"]["settings"]
-    assert "Attention kernel: tiled" in (last / "report.html").read_text()
+    summary = json.loads((tmp_path / "runs/smoke/summary.json").read_text())
+    assert len(summary["choice"]["candidates"]) >= 3 and {"torch", "deepspeed"} <= summary["versions"].keys()
+    for rate in ("1e-05", "3e-05"):
+        (result,) = tmp_path.glob(f"runs/smoke/*-train/search/{rate}/trained.json")
+        assert "zero_stage=2" in result.read_text() and "Attention kernel: tiled" in result.read_text()

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import re
 import shlex
 import tempfile
@@ -13,11 +14,13 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
+import yaml
 from typer.testing import CliRunner
 
 from rayflow.cli.app import app
+from rayflow.errors import ConfigError
 from rayflow.training.memory import model_size
-from tests.jobs.stand_ins import write_all
+from tests.jobs.stand_ins import QWEN3_8B, write_all, write_model
 from tests.readme import ROOT, block
 
 PAGE = ROOT / "jobs" / "README.md"
@@ -113,6 +116,111 @@ def test_own_data_replaces_the_dataset_and_the_reward_model(stand_ins: Path) -> 
     (stand_ins / "math.yaml").write_text(text.replace("extends: ", f"extends: {ROOT}/"))
     output = dry_run("math.yaml", "--set", nodes_of("8b-node"))
     assert "problems.jsonl" in output and "Skywork" not in output and "ultrafeedback" not in output
+
+
+NODE = "jobs/configs/gpu/8b-node.yaml"
+DEDICATED = ("--gpus-sampling=16", "--gpus-reward=4", "--gpus-train=8", "--gpu-type=H100")
+
+
+def render(folder: Path, *arguments: str, config: Path = ROOT / NODE) -> str:
+    command = [
+        "cluster",
+        "render",
+        f"--config={config}",
+        f"--output={folder}",
+        "--set=workdir=/opt/job",
+        *arguments,
+    ]
+    result = CliRunner().invoke(app, command, catch_exceptions=False)
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+@pytest.mark.long
+def test_a_search_holds_the_gpu_hours_that_the_manual_gives(tmp_path: Path) -> None:
+    render(tmp_path, *DEDICATED)
+    rendered, page = f"--set=@{tmp_path}/compute.yaml", (ROOT / "cluster/gpus.md").read_text()
+    for row, settings, executor in (
+        ("as rendered", [], "Ray Data and Ray Train"),
+        (
+            "`evaluate_on_trainers: false`",
+            ["--set=compute.evaluate_on_trainers=false"],
+            "Ray Data and Ray Train",
+        ),
+        ("`resident_workers: true`", ["--set=compute.resident_workers=true"], "resident Ray actors"),
+    ):
+        output = dry_run(NODE, rendered, *settings)
+        assert f"Executor: {executor}." in output and "Set " not in output
+        work, held = re.search(r"GPU hours: (\d+) in total.* held for (\d+)", output).groups()
+        assert f"with {work} GPU hours of work" in page and f"| {row} | {held} |" in page
+
+
+@pytest.mark.long
+def test_the_head_has_room_for_a_searchs_averages_in_a_bucket(tmp_path: Path) -> None:
+    in_bucket = (*DEDICATED, "--set=runs_dir=s3://bucket/runs")
+    assert "evicts" not in render(tmp_path, *in_bucket)
+    head = yaml.safe_load((tmp_path / "raycluster.yaml").read_text())["spec"]["headGroupSpec"]
+    assert head["template"]["spec"]["containers"][0]["resources"]["requests"]["ephemeral-storage"] == "66Gi"
+    said = render(tmp_path, *in_bucket, "--set=ephemeral_storage=100Gi", "--set=head_ephemeral_storage=20G")
+    assert "head_ephemeral_storage is 20G, and the job may keep 46 GiB" in said
+    assert " ephemeral_storage is 100Gi" in said
+
+
+@pytest.mark.long
+def test_a_rendered_cluster_fits_a_70b_models_forward_passes(tmp_path: Path, tiny_model: str) -> None:
+    widths = {
+        "hidden_size": 8192,
+        "intermediate_size": 28_672,
+        "num_hidden_layers": 80,
+        "num_attention_heads": 64,
+    }
+    write_model(tmp_path / "70b", "Qwen3ForCausalLM", QWEN3_8B | widths, tiny_model)
+
+    def planned(tensor_parallel: int) -> str:
+        sample = {"engine": {"tensor_parallel_size": tensor_parallel}}
+        job, compute = tmp_path / "job.yaml", {"sample": {"num_gpus": tensor_parallel}}
+        job.write_text(
+            yaml.safe_dump(
+                {
+                    "extends": str(ROOT / NODE),
+                    "model": str(tmp_path / "70b"),
+                    "sample": sample,
+                    "compute": compute,
+                }
+            )
+        )
+        render(tmp_path, *DEDICATED, "--gpus-train=32", "--set=memory_per_gpu=256", config=job)
+        return dry_run(str(job), f"--set=@{tmp_path}/compute.yaml")
+
+    assert re.search(r"^reference +24 H100", planned(4), re.MULTILINE)
+    with pytest.raises(ConfigError, match=r"'drift-logprobs' cannot fit.*raise compute\.sample\.num_gpus"):
+        planned(2)
+
+
+@pytest.mark.long
+def test_the_dry_run_warns_of_a_reward_model_on_cpus() -> None:
+    output = dry_run(NODE, "--set", nodes_of("8b-node"), "--set=compute.score.num_gpus=0")
+    assert "request none and run on the CPU: score, valid-score-sft" in output
+
+
+@pytest.mark.long
+def test_given_responses_are_planned_with_their_own_lengths(tmp_path: Path) -> None:
+    rows = (
+        {"prompt": f"Task {i // 2}", "response": f"{i} " + "the " * 29_000, "reward": i % 2} for i in range(4)
+    )
+    (tmp_path / "log.jsonl").write_text("\n".join(map(json.dumps, rows)))
+    job = {
+        "name": "logs",
+        "model": "Qwen/Qwen3-8B",
+        "source": "given",
+        "prompts": {"train": {"path": str(tmp_path / "log.jsonl")}},
+        "reference": {"precision": "4bit"},
+        "train": {"adapter": {"base": "4bit"}},
+        "compute": {"runner": "local", "train": {"num_gpus": 1}, "reference": {"num_gpus": 1}},
+    }
+    (tmp_path / "job.yaml").write_text(yaml.safe_dump(job))
+    with pytest.raises(AssertionError, match="train may run out of memory"):
+        dry_run(str(tmp_path / "job.yaml"), "--set", nodes_of("8b-lora"))
 
 
 def test_the_index_names_every_configuration() -> None:

@@ -11,8 +11,6 @@ import rayflow
 from rayflow.core.options import KindOptions
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.runners.resident import Residents
-from rayflow.pipeline.stages.base import ShardWorker
-from rayflow.pipeline.stages.drift import KlStage
 
 
 class Forgetful:
@@ -137,11 +135,3 @@ def test_resident_workers_leave_the_gpu_empty(
     compute = {"runner": "local", "resident_workers": True}
     run(settings, tiny_model, tmp_path, rewards[kind], compute=compute, rounds={"num": 2})
     assert len(before_training) >= 2 and not any(before_training)
-
-
-def test_the_drift_pass_of_a_trained_model_returns_pytorchs_cache(tiny_model, monkeypatch):
-    emptied = []
-    monkeypatch.setattr("rayflow.pipeline.runners.resident.free_gpu_memory", lambda: emptied.append(True))
-    stage = KlStage(name="drift-kl", model=tiny_model, model_is_input=True, precision="float32")
-    Residents().end(ShardWorker(stage, (), None))
-    assert emptied

@@ -6,13 +6,14 @@ import io
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 import numpy as np
 import pytest
 from rich.console import Console
 
 from rayflow import job
-from rayflow.config import RunConfig
+from rayflow.config import ComputeOptions, RunConfig
 from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ConfigError
 from rayflow.pipeline import residency
@@ -22,6 +23,7 @@ from rayflow.pipeline.residency import why_not_resident
 from rayflow.pipeline.rounds import checked_rounds
 from rayflow.pipeline.runners import resident
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.training.options import TrainOptions
 from tests.pipeline.test_rounds import settings  # noqa: F401
 
 EVENTS: list[str] = []
@@ -219,3 +221,47 @@ def test_a_single_round_is_resident_only_on_a_laptop(
     changes = {"rounds": {}, "compute": compute, "sample": reloading["sample"] | {"engine": {"kind": engine}}}
     config = RunConfig.model_validate(reloading | changes)
     assert residency.is_laptop_run(config, build_run_plan(config).steps) is expected
+
+
+ONE_GPU = {
+    "sample": {"num_gpus": 1},
+    "reference": {"num_gpus": 1},
+    "train": {"num_workers": 1, "num_gpus": 1},
+}
+
+
+@pytest.mark.parametrize(
+    ("compute", "expected"),
+    [
+        ({}, True),
+        (ONE_GPU, True),
+        (ONE_GPU | {"train": {"num_workers": 2, "num_gpus": 1}}, False),
+        (ONE_GPU | {"score": {"num_gpus": 1}}, False),
+        (ONE_GPU | {"score": {"num_gpus": 1}, "runner": "local"}, True),
+        ({"address": "auto"}, False),
+        ({"nodes": [{"name": "node", "num_cpus": 8}]}, False),
+        ({"address": "auto", "resident_workers": True}, True),
+    ],
+)
+@pytest.mark.parametrize(
+    "repeats", [{"rounds": {"num": 2}}, {"rounds": {}, "train": {"learning_rate": "auto"}}]
+)
+def test_rounds_and_searches_are_resident_only_on_a_small_machine(
+    reloading, monkeypatch, repeats, compute, expected
+):
+    monkeypatch.setattr(residency, "sys", SimpleNamespace(modules={}))
+    monkeypatch.delenv("RAY_ADDRESS", raising=False)
+    config = RunConfig.model_validate(reloading | repeats | {"compute": compute})
+    assert residency.wants_residents(config, build_run_plan(config).steps) is expected
+
+
+def test_a_training_that_borrows_gpus_for_its_evaluations_is_left_to_ray_train(tmp_path, monkeypatch):
+    from rayflow.pipeline.runners.ray import runner, train
+    from rayflow.training.job import TrainJob
+
+    monkeypatch.setattr(runner, "listening", mock.MagicMock())
+    monkeypatch.setattr(train, "train_with_ray", ray_train := mock.Mock())
+    compute, pool = ComputeOptions(train={"num_workers": 2, "num_gpus": 1}, stall_minutes=0), mock.Mock()
+    judged = TrainJob(TrainOptions(), "model", tmp_path / "groups", tmp_path, 0, judge=print)
+    runner.RayRunner(compute, tmp_path, pool).train(judged, compute.train, 0, print)
+    assert ray_train.called and pool.release.called and not pool.train.called

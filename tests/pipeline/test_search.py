@@ -291,3 +291,31 @@ def test_a_reward_of_pure_noise_gives_no_better_model_in_nine_of_ten_seeds(tmp_p
     print([(each["better"], each["learning_rate"]) for each in choices])
     assert sum(each["better"] for each in choices) <= 1
     assert any(each["learning_rate"] for each in choices)  # chance has won on the validation prompts
+
+
+def test_qlora_stays_close_to_the_quantized_model_unless_an_earlier_version_began_the_run(
+    tmp_path, tiny_model
+):
+    config = RunConfig.model_validate(
+        settings_of(tmp_path, tiny_model, adapter={"base": "4bit"}, stay_close=1, precision="bfloat16")
+    )
+    stages = build_run_plan(config).stages
+    assert (stages["stay-logprobs"].precision, stages["drift-logprobs"].precision) == ("4bit", "bfloat16")
+    config.root.mkdir(parents=True)
+    (config.root / "run.json").write_text('{"version": "0.4.0"}')
+    assert build_run_plan(config).stages["stay-logprobs"].precision == "bfloat16"
+
+
+@pytest.mark.long
+def test_a_damaged_measurement_is_repeated(tmp_path, tiny_model, monkeypatch):
+    settings = settings_of(
+        tmp_path, tiny_model, learning_rate=[1e-3], choose={"scales": [], "limits": NO_LIMITS}
+    )
+    settings["evaluate"]["drift"] = None
+    with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
+        patch.setattr("rayflow.pipeline.stages.search.drift_of", lambda _: 1 / 0)
+        run(settings)
+    (shard,) = tmp_path.glob("runs/**/*valid-sample-policy/shards/*.parquet")
+    whole = shard.read_bytes()
+    shard.write_bytes(whole[:100])
+    assert run(settings)[1]["choice"]["candidates"][1]["win_rate"] and shard.read_bytes() == whole

@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from rayflow.config import PromptSource, RunConfig
+from rayflow.engines.vllm import VllmEngine
 from rayflow.models.resolve import damaged_files, model_digest
 from rayflow.report import model_card
 from rayflow.report.model_card import FILE
@@ -112,7 +113,11 @@ def test_the_serving_command_is_the_one_that_works_in_the_installed_build(
     monkeypatch.setattr(model_card, "distributions", lambda name: [name] if name == installed else [])
     monkeypatch.setattr(model_card, "broken_packages", list)
     command = model_card.serve_command(Path(tiny_model))
-    assert command.startswith(server) and command.endswith(f" {tiny_model} --host 127.0.0.1")
+    assert command.startswith(server) and command.endswith(
+        f" {tiny_model} --host 127.0.0.1 --max-model-len auto"
+    )
+    split = model_card.serve_command(Path(tiny_model), VllmEngine.Config(tensor_parallel_size=4))
+    assert split == command + (" --tensor-parallel-size 4" if installed == "vllm" else "")
 
 
 def test_packages_that_would_crash_the_server_are_removed_first(tiny_model, monkeypatch):

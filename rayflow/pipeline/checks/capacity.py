@@ -25,9 +25,12 @@ from rayflow.config.reward import RewardConfig
 from rayflow.core.formatting import count, memory, verbatim
 from rayflow.core.rows import Prompt
 from rayflow.errors import ArtifactError, ConfigError, DataError
+from rayflow.models.chat.episode import episodes_of
+from rayflow.models.device_map import bytes_over
 from rayflow.models.kv_cache import kv_cache
 from rayflow.pairing.base import pairing_needs
 from rayflow.pipeline.checks.data import surveyed
+from rayflow.pipeline.checks.held_gpus import IN_SEARCH, held_gpu_hours
 from rayflow.pipeline.checks.main_memory import check_main_memory, tight_main_memory
 from rayflow.pipeline.checks.pool_advice import (
     describe_sampler,
@@ -50,9 +53,11 @@ from rayflow.pipeline.checks.training_plan import (
 from rayflow.pipeline.placement import gpus_at_once, hosts, machine, unused_gpus
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Resources, ShardStage, Stage, read_rows
+from rayflow.pipeline.stages.drift import TopLogprobsStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.pipeline.stages.search import SearchStage
 from rayflow.pipeline.stages.set_aside import SetAsideStage, num_set_aside
 from rayflow.pipeline.stages.validation import validation_sampling
 from rayflow.runtime.gpu_specs import GIB, Gpu, gpu_called
@@ -71,7 +76,7 @@ from rayflow.training.memory import (
 )
 from rayflow.training.options import TrainOptions
 from rayflow.training.pass_sizes import PassSizes
-from rayflow.training.search import MAX_TRAININGS, first_rate, rate_text
+from rayflow.training.search import MAX_TRAININGS, first_rate, planned_models, rate_text
 
 _BYTES_PER_TOKEN = 6
 """On disk, of a sampled token: its id and its text, compressed."""
@@ -184,17 +189,32 @@ def needs(plan: Plan, only: Collection[str] | None = None, redo: Collection[str]
     """
     is_ray = plan.config.compute.runner == "ray"
     streams = {stage.name: step[0].name for step in plan.steps if is_ray and len(step) > 1 for stage in step}
-    found, pools = [], set[int]()
+    found, pools = [], set[str]()
     for stage in plan.left(only, redo):
         need = _need(plan, stage)
         # Of a pool's first stage alone: the held-out prompts that follow are few by design.
-        if id(stage.pool) not in pools and (idle := _idle_workers(plan, stage)):
+        if _pool_name(plan, stage) not in pools and (idle := _idle_workers(plan, stage)):
             need = need or Need(stage.name)
             need = replace(need, warnings=(*need.warnings, *idle))
-        pools.add(id(stage.pool))
+        pools.add(_pool_name(plan, stage))
         if need is not None:
             found.append(replace(need, stream=streams.get(stage.name, "")))
+        if isinstance(stage, SearchStage):
+            found += _of_measuring(plan, stage)
     return found
+
+
+def _of_measuring(plan: Plan, search: SearchStage) -> Iterator[Need]:
+    """The stages on GPUs that measure a search's models, with the hours of all of them."""
+    steps = search.inner_steps
+    inner, models = plan.inner(steps, plan.config.root), sum(planned_models(search.options))
+    for step in steps:
+        stream = IN_SEARCH + step[0].name if plan.config.compute.runner == "ray" else ""
+        for stage in step:
+            need = _need(inner, stage) if stage.num_gpus else None
+            if need is not None:
+                hours = need.hours and models * need.hours
+                yield replace(need, stage=IN_SEARCH + stage.name, hours=hours, stream=stream, sampler=None)
 
 
 def _idle_workers(plan: Plan, stage: Stage) -> list[str]:
@@ -315,6 +335,8 @@ def _of_reading(plan: Plan, stage: Stage, used: Resources, sizes: list[ModelSize
     gpu = gpu_for(plan.config.compute, pool)
     weights = sum(size.loaded(used.precision) for size in sizes)
     spread = max(1.0, pool.num_gpus)
+    if spread > 1 and used.engine.tensor_parallel_size is None:
+        weights = bytes_over(int(spread), weights)  # what `device_map.place` demands
     responses = _accepted(plan) if used.accepted_only else _drawn(plan, stage)
     tokens = _read_tokens(plan, stage, responses) if responses else None
     block = f"compute.{_pool_name(plan, stage)}"
@@ -338,9 +360,10 @@ def _pool_name(plan: Plan, stage: Stage) -> str:
     compute = plan.config.compute
     named = (name for name in type(compute).model_fields if getattr(compute, name) is stage.pool)
     sources = compute.sources.items() if isinstance(compute, ComputeOptions) else ()
+    derived = {ScoreStage: "score", SampleStage: "sample", TopLogprobsStage: "sample"}
     return next(
         itertools.chain(named, (f"sources.{name}" for name, pool in sources if pool is stage.pool)),
-        "score" if isinstance(stage, ScoreStage) else stage.name,
+        next((name for kind, name in derived.items() if isinstance(stage, kind)), stage.name),
     )
 
 
@@ -354,6 +377,11 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
     if isinstance(config, RunConfig) and accepted:
         lengths = max(1, round(_prompt_tokens(plan, stage))), config.sample.longest_response, accepted
         sizes = assumed_sizes(size, given, workers, *lengths)
+    tokens = _read_tokens(plan, stage, accepted)
+    if pool.num_gpus and (groups := _episode_tokens(plan, stage)):
+        prompt, longest = max(1, round(_prompt_tokens(plan, stage))), max(groups, key=max)
+        sizes = assumed_sizes(size, given, workers, prompt, max(longest), len(longest))
+        tokens = rows and rows * (prompt + sum(map(sum, groups)) / len(groups))
     if pool.num_gpus:
         if isinstance(config, RunConfig):
             on_a_node = min([workers, *(node.num_gpus for node in hosts(pool, config.compute.nodes))])
@@ -365,9 +393,10 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
         kept = min((steps - 1) // options.checkpoint_every_steps, options.keep_checkpoints + 1)
     # Forward, backward through the layers, and, of what is trained, to its weights.
     times = (4 if options.adapter else 6) + (2 if options.gradient_checkpointing else 0)
-    tokens = _read_tokens(plan, stage, accepted)
     # A search holds the winner so far, the model that it came from, and the next model with its average.
-    trainings, models = (len(options.rates) or MAX_TRAININGS, 4) if options.searches else (1, 1)
+    trainings, saved = 1, saved_bytes(size, options)
+    if options.searches:  # where the starting model wins, it is copied whole
+        trainings, saved = planned_models(options)[0], max(4 * saved, size.stored)
     nodes = config.compute.nodes or _ASKED.get(_address(config.compute) or "", ())
     return Need(
         stage=stage.name,
@@ -376,7 +405,7 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
         least=state_bytes(size, options, workers),
         likely=training_bytes(size, options, workers, sizes),
         room=gpu.memory if gpu else None,
-        disk=kept * checkpoint_bytes(size, options) + models * saved_bytes(size, options),
+        disk=kept * checkpoint_bytes(size, options) + saved,
         hours=_hours(gpu, times * size.active, tokens and tokens * options.num_epochs * trainings),
         busy=workers,
         warnings=(
@@ -418,16 +447,26 @@ def _read_tokens(plan: Plan, stage: Stage, responses: int | None) -> float | Non
 
 def _prompt_tokens(plan: Plan, stage: Stage) -> float:
     """The mean tokens of the first prompts that a stage works on; 0 where they cannot be read yet."""
+    return prompt_tokens(_first_prompts(plan, stage))
+
+
+def _episode_tokens(plan: Plan, stage: Stage) -> list[list[int]]:
+    """With `source: given`, the tokens of each response of the first prompts, estimated from their bytes."""
+    groups = filter(None, (episodes_of(each.metadata) for each in _first_prompts(plan, stage)))
+    return [
+        [1 + len(each.text.encode(errors="replace")) // _TEXT_BYTES for each in group] for group in groups
+    ]
+
+
+def _first_prompts(plan: Plan, stage: Stage) -> Sequence[Prompt]:
     source = _source(plan, stage)
     artifact = plan.artifacts[source.name]
     if not isinstance(source, PromptStage):
-        return 0.0
+        return ()
     try:
-        return prompt_tokens(
-            read_rows([artifact], 0, Prompt) if artifact.committed else surveyed(source).first
-        )
+        return read_rows([artifact], 0, Prompt) if artifact.committed else surveyed(source).first
     except (DataError, ArtifactError):  # a study has still to write them; damage is told when they are read
-        return 0.0
+        return ()
 
 
 def prompt_tokens(prompts: Sequence[Prompt]) -> float:
@@ -594,7 +633,7 @@ def check_memory(plan: Plan, only: Collection[str] | None = None, redo: Collecti
 def print_needs(plan: Plan, found: list[Need], console: Console) -> None:
     """Print what the stages take: a table where there are GPUs, and a line where the disk is too small."""
     if any(need.gpus for need in found):
-        _print_table(found, console)
+        _print_table(plan, found, console)
         for line in filter(None, (need.settings for need in found)):
             console.print(line, soft_wrap=True, highlight=False)
     for need in found:
@@ -629,7 +668,7 @@ def _clock_hours(step: list[Need]) -> float:
     return max(together, *(need.clock_hours or 0 for need in step))
 
 
-def _print_table(found: list[Need], console: Console) -> None:
+def _print_table(plan: Plan, found: list[Need], console: Console) -> None:
     table = Table(box=None, pad_edge=False)
     for heading in ("estimate", "GPUs", "memory per GPU", "disk", "GPU hours", "clock hours"):
         table.add_column(heading, no_wrap=True, justify="left" if heading == "estimate" else "right")
@@ -645,6 +684,9 @@ def _print_table(found: list[Need], console: Console) -> None:
             f"GPU hours: {total} in total, {clock} of wall-clock time, estimated from the published speed of "
             f"{' and '.join(kinds)}."
         )
+        if plan.config.compute.nodes and plan.config.compute.runner == "ray":
+            held = held_gpu_hours(plan, {need.stage: need.clock_hours or 0 for need in found})
+            told += f" With startup and idle time, nodes are held for {_rounded(held)} GPU hours."
         console.print(told, soft_wrap=True, highlight=False)
     samplers = [need for need in found if need.sampler]
     for need in samplers:

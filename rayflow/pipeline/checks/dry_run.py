@@ -12,7 +12,7 @@ from rayflow.core.formatting import verbatim
 from rayflow.pipeline.checks.capacity import describe_search
 from rayflow.pipeline.checks.models import unseen_models
 from rayflow.pipeline.checks.spend import print_planned_calls
-from rayflow.pipeline.placement import place
+from rayflow.pipeline.placement import models_on_cpus, place, planned_gpus
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage
 from rayflow.storage.bucket.path import Bucket
@@ -55,6 +55,8 @@ def print_plan(
     console.print(table)
     if any(len(step) > 1 for step in shown):
         console.print("Stages in one bracket run concurrently, shard by shard.")
+    if slow := models_on_cpus(plan.left(only, redo), planned_gpus(plan)):
+        console.print(f"[yellow]{slow} The estimates omit their hours.[/]", soft_wrap=True, highlight=False)
     if (only is None or "train" in only) and (search := describe_search(plan)):
         console.print(search, soft_wrap=True, highlight=False)
     print_planned_calls(plan, console, only, redo)

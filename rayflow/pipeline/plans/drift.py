@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from packaging.version import Version
+
 from rayflow.config import PoolOptions, PromptSource, RunConfig
 from rayflow.engines.base import SamplingOptions, engine_needs
+from rayflow.models.loading import Precision
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plans.samplers import with_head_dtype
 from rayflow.pipeline.stages import drift
@@ -11,6 +14,7 @@ from rayflow.pipeline.stages.base import Step
 from rayflow.pipeline.stages.drift import BundledPromptStage, KlStage, TopLogprobsStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.storage.files import read_json
 
 STAY_STAGES = ("stay-prompts", "stay-sample-start", "stay-logprobs")
 _MAX_STAY_PROMPTS = 1024
@@ -43,10 +47,24 @@ def start_steps(config: RunConfig, for_training: bool = False) -> list[Step]:
         span = (0, _MAX_STAY_PROMPTS) if for_training else None
         prompts = PromptStage(name=name, source=source, shard_size=size, span=span)
     model = drift_start(config)
+    precision: Precision = (
+        "4bit" if for_training and _has_quantized_targets(config) else config.train.precision
+    )
     distributions = TopLogprobsStage(
-        name=logprobs, inputs=(sample,), model=model, precision=config.train.precision, pool=_pool(config)
+        name=logprobs, inputs=(sample,), model=model, precision=precision, pool=_pool(config)
     )
     return [(prompts,), (_sample(config, sample, (name,), model),), (distributions,)]
+
+
+def _has_quantized_targets(config: RunConfig) -> bool:
+    """With other targets, a QLoRA adapter learns to cancel a quantization error that the served model lacks.
+
+    A run from before 0.5.0 keeps its stored ones.
+    """
+    adapter, marker = config.train.adapter, config.root / "run.json"
+    if adapter is None or adapter.base != "4bit":
+        return False
+    return not marker.exists() or Version(read_json(marker)["version"]) >= Version("0.5.0")
 
 
 def policy_steps(config: RunConfig, model: str, made_by: tuple[str, ...] = ()) -> list[Step]:

@@ -21,6 +21,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import benchmark_steps, training_source
 from rayflow.pipeline.plans.drift import STAY_STAGES, drift_start, policy_steps, start_steps
 from rayflow.pipeline.plans.samplers import sampling_seed_of, training_samplers, with_head_dtype
+from rayflow.pipeline.plans.trainer_nodes import on_trainer_nodes
 from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.beta import BetaStage
 from rayflow.pipeline.stages.encode import EncodeStage, EncodeTargetStage
@@ -69,12 +70,12 @@ def build_run_plan(config: RunConfig) -> Plan:
     steps += _training(config, inputs)
     if config.prompts.evaluation is not None or config.evaluate.benchmarks or config.measures_drift:
         trained = Plan(config, tuple(steps)).artifacts["train"].folder / "model"
-        if config.prompts.evaluation is not None:
-            steps += _evaluation(config, trained)
-        steps += benchmark_steps(config, trained)
+        later = [] if config.prompts.evaluation is None else _evaluation(config, trained)
+        later += benchmark_steps(config, trained)
         if config.measures_drift:
-            steps += [] if config.train.searches else start_steps(config)
-            steps += policy_steps(config, str(trained), ("train",))
+            later += [] if config.train.searches else start_steps(config)
+            later += policy_steps(config, str(trained), ("train",))
+        steps += on_trainer_nodes(config.compute, later)
     return Plan(config, tuple(steps), method)
 
 
@@ -122,7 +123,8 @@ def _candidate_steps(config: RunConfig, baseline: tuple[str, ...], model: str) -
     *compare, verdict = _verdict(
         config, reward, "valid-verdict", "valid-compare", baseline, _names(prompts, policy)
     )
-    return [policy, *compare, *(policy_steps(config, model) if config.measures_drift else ()), verdict]
+    drift = policy_steps(config, model) if config.measures_drift else []
+    return on_trainer_nodes(config.compute, [policy, *compare, *drift, verdict])
 
 
 def _reference(config: RunConfig, method: Method) -> ReferenceStage:

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from rayflow.config import ComputeOptions, PoolOptions
 from rayflow.pipeline.runners.base import Metrics, OnStep
 from rayflow.pipeline.runners.bundles import bundles, gather_and_unwind, run_bundle
-from rayflow.pipeline.runners.resident import Residents, release_memory
+from rayflow.pipeline.runners.resident import Residents
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
-from rayflow.runtime.hardware import free_gpu_memory
 from rayflow.storage.bucket.path import Bucket
 
 if TYPE_CHECKING:
@@ -26,7 +24,7 @@ class LocalRunner:
 
     def __init__(self, compute: ComputeOptions, residents: Residents | None = None) -> None:
         self._compute = compute
-        self._residents = residents
+        self._residents = residents or Residents(keeps_models=False)
 
     def start(self, stages: Sequence[ShardStage]) -> None:
         """Refuse GPUs that are not there."""
@@ -44,54 +42,36 @@ class LocalRunner:
             owners = ((index, *worker.owner(index)) for index in shards)
             left = [index for index, owner, own in owners if owner and own not in done[id(owner)]]
             pending = bundles(worker, left)
-            if pending and self._residents is not None:
-                self._residents.begin(worker)
-                try:
+            if pending:
+                with self._residents.stage(worker):
                     self._residents.run(worker.stage, run_concurrently(worker, pending, check))
-                except BaseException:
-                    self.release()  # cancels the shards in flight
-                    raise
-                finally:
-                    self._residents.end(worker)
-            elif pending:
-                worker.setup()
-                try:
-                    asyncio.run(run_concurrently(worker, pending, check))
-                finally:
-                    worker.dismiss_guests()
-                    worker.stage.close()
-                    free_gpu_memory()
 
     def train(self, job: TrainJob, pool: PoolOptions, max_restarts: int, on_step: OnStep) -> list[Metrics]:
         """A plain training loop in this process; an error ends it, running again resumes it."""
-        from rayflow.training.backends.single import PlainBackend
-        from rayflow.training.bucket_checkpoints import BucketStore
-        from rayflow.training.checkpoints import FolderStore, refuse_others
-        from rayflow.training.loop import train
         from rayflow.training.metrics import read_metrics
 
-        folder, keep, backend = job.output_dir / "checkpoints", job.options.keep_checkpoints, PlainBackend()
-        refuse_others(folder, "checkpoint_*", "ray")
-        store = (
-            BucketStore(folder, keep, backend) if isinstance(folder, Bucket) else FolderStore(folder, keep)
-        )
-        if self._residents is not None:
-            self._residents.free_gpu()
-        train(job, backend, store, on_step)
-        del backend, store
-        if self._residents is None:
-            free_gpu_memory()
-        else:
-            release_memory()
+        with self._residents.training():
+            _train(job, on_step)
         return read_metrics(job.metrics_path)
 
     def release(self) -> None:
         """Close the resident engine and reward."""
-        if self._residents is not None:
-            self._residents.close()
+        self._residents.close()
 
     def stop(self) -> None:
         """Nothing to free."""
+
+
+def _train(job: TrainJob, on_step: OnStep) -> None:
+    from rayflow.training.backends.single import PlainBackend
+    from rayflow.training.bucket_checkpoints import BucketStore
+    from rayflow.training.checkpoints import FolderStore, refuse_others
+    from rayflow.training.loop import train
+
+    folder, keep, backend = job.output_dir / "checkpoints", job.options.keep_checkpoints, PlainBackend()
+    refuse_others(folder, "checkpoint_*", "ray")
+    store = BucketStore(folder, keep, backend) if isinstance(folder, Bucket) else FolderStore(folder, keep)
+    train(job, backend, store, on_step)
 
 
 async def run_concurrently(worker: ShardWorker, pending: Sequence[range], check: Callable[[], None]) -> None:

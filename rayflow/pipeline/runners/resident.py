@@ -1,11 +1,16 @@
-"""What a resident process keeps loaded between steps and rounds: one engine and one reward. For both runners."""
+"""A process that runs several stages: what it keeps loaded between them, and the release of all else.
+
+A resident one keeps one engine and one reward. Workers of Ray Data and Ray Train end with their stage instead.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import gc
 import sys
-from collections.abc import Coroutine
+import traceback
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from rayflow.endpoints.options import endpoints_in
@@ -31,16 +36,56 @@ def role_of(stage: ShardStage) -> str:
 class Residents:
     """The loaded stages of one process, each with its event loop: an engine answers on one loop only.
 
-    Its methods block, and are called one after another.
+    Its methods block, and are called one after another. Without `keeps_models`, every stage is closed when it ends.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, keeps_models: bool = True) -> None:
+        self._keeps_models = keeps_models
         self._stages: dict[str, ShardStage] = {}
         self._loops: dict[str, asyncio.Runner] = {}
 
+    @contextmanager
+    def stage(self, worker: ShardWorker) -> Iterator[None]:
+        """Around the shards of a stage."""
+        with self._released():
+            self.begin(worker)
+            try:
+                yield
+            except BaseException:
+                self.close()  # cancels the shards in flight
+                raise
+            finally:
+                self.end(worker)
+
+    @contextmanager
+    def training(self) -> Iterator[None]:
+        """Around a training, which gets the whole GPU."""
+        self.free_gpu()
+        # Tensors that DeepSpeed's autograd nodes hold become garbage only when a pass has freed these.
+        with self._released(gc_passes=3 if self._keeps_models else 0):
+            yield
+
+    @contextmanager
+    def _released(self, gc_passes: int = 0) -> Iterator[None]:
+        """Return the memory of the models that the block has dropped, however it ends."""
+        try:
+            yield
+        except BaseException as error:
+            _clear_frames(error)  # a search goes on after a diverged training, whose frames hold the model
+            raise
+        finally:
+            for _ in range(gc_passes):
+                if not gc.collect():
+                    break
+            free_gpu_memory()
+            release_freed_memory()
+
+    def _role(self, stage: ShardStage) -> str:
+        return role_of(stage) if self._keeps_models else ""
+
     def begin(self, worker: ShardWorker) -> None:
         """In place of `worker.setup()`: take over what an earlier stage has loaded, or load anew."""
-        stage, role = worker.stage, role_of(worker.stage)
+        stage, role = worker.stage, self._role(worker.stage)
         if stage.actor and not stage.only_waits:
             self.free_gpu(but=role)
         previous = self._stages.get(role)
@@ -57,7 +102,7 @@ class Residents:
 
     def run(self, stage: ShardStage, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine on the event loop of a stage."""
-        return self._runner(role_of(stage)).run(work)
+        return self._runner(role_of(stage)).run(work) if self._keeps_models else asyncio.run(work)
 
     def loop(self, stage: ShardStage) -> asyncio.AbstractEventLoop:
         """The event loop of a stage."""
@@ -69,15 +114,14 @@ class Residents:
 
     def end(self, worker: ShardWorker) -> None:
         """After the last shard of a step."""
-        worker.dismiss_guests()
-        if not role_of(worker.stage):
-            worker.stage.close()
-            if worker.stage.actor:  # `models` omits one that this run has trained
-                release_memory(gc_passes=0)
+        with self._released():
+            worker.dismiss_guests()
+            if not self._role(worker.stage):
+                worker.stage.close()
 
     def free_gpu(self, but: str = "") -> None:
         """Leave this process's GPU to other work: an engine sleeps, and what cannot sleep is closed."""
-        if "torch" not in sys.modules or not num_gpus():
+        if not self._stages or "torch" not in sys.modules or not num_gpus():
             return
         for role, stage in list(self._stages.items()):
             if role != but and not self.run(stage, stage.sleep()):
@@ -85,11 +129,11 @@ class Residents:
 
     def _close(self, role: str) -> None:
         if (stage := self._stages.pop(role, None)) is not None:
-            self._runner(role).close()
-            del self._loops[role]
-            stage.close()
-            gc.unfreeze()  # what it held may have been frozen since
-            free_gpu_memory()
+            with self._released():
+                self._runner(role).close()
+                del self._loops[role]
+                stage.close()
+                gc.unfreeze()  # what it held may have been frozen since
 
     def close(self) -> None:
         """Free everything. It can be used again afterwards."""
@@ -99,10 +143,7 @@ class Residents:
             self._loops.popitem()[1].close()
 
 
-def release_memory(gc_passes: int = 1) -> None:
-    """Return the memory of models that are gone, so that the other resident processes can have it."""
-    for _ in range(gc_passes):
-        if not gc.collect():
-            break
-    free_gpu_memory()
-    release_freed_memory()
+def _clear_frames(error: BaseException | None) -> None:
+    while error is not None:
+        traceback.clear_frames(error.__traceback__)
+        error = error.__context__

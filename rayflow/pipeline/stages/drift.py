@@ -11,11 +11,11 @@ from typing import Any, ClassVar
 
 from rayflow.core.rows import Row, SampledResponses, StartResponse, SummedKl, Tokens, TopLogprobs
 from rayflow.evaluation.drift import Drift, drift
+from rayflow.models.loading import Precision
 from rayflow.pipeline.stages.base import Resources, ShardStage, read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.runtime.activity import counted_call
 from rayflow.storage.artifact import Artifact, each_shard
-from rayflow.training.options import Precision
 
 START_STAGES = PROMPTS, START_SAMPLE, START_LOGPROBS = "drift-prompts", "drift-sample-start", "drift-logprobs"
 POLICY_SAMPLE, POLICY_KL = "drift-sample-policy", "drift-kl"

@@ -106,10 +106,7 @@ class ReferenceStage(ShardStage):
 
     def resources(self) -> Resources:
         """A forward pass over the accepted responses."""
-        alternative = "use the sampler's log-probabilities: reference.source=sampler"
-        return Resources(
-            "forward", self.models, self.options.precision, accepted_only=True, alternative=alternative
-        )
+        return Resources("forward", self.models, self.options.precision, accepted_only=True)
 
     def setup(self) -> None:
         """Nothing yet: under "sampler" most workers never need the model."""

@@ -131,7 +131,7 @@ class SearchStage(TrainStage):
         candidate, training = Candidate(learning_rate=rate, scale=scale), _training(folder, rate)
         model = _model(folder, rate, scale)
         if scale < 1 and not (model / CHECKSUMS).is_file():
-            write_average(self.model, training / "model", scale, model)
+            write_average(self.model, training / "model", scale, model, context.console.print)
         elif scale == 1 and not (training / _TRAINED).exists():
             training.mkdir(parents=True, exist_ok=True)
             choose = self.options.choose if self.options.validates_checkpoints else None

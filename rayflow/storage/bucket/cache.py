@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from rayflow.core.formatting import duration, memory
-from rayflow.errors import ArtifactError
+from rayflow.errors import STORAGE_ERRORS, ArtifactError
 from rayflow.runtime.threads import for_all
 from rayflow.storage.bucket.path import Bucket, Entry
 
@@ -70,6 +70,23 @@ def forget(source: Bucket) -> None:
     if path.is_file():
         path.unlink(missing_ok=True)
     shutil.rmtree(path, ignore_errors=True)
+
+
+def forget_deleted_models(model: Bucket) -> None:
+    """Before a model's first fetch, delete the copies of models that its bucket no longer has.
+
+    Kubernetes evicts a pod at its own limit, long before the node's disk looks full.
+    """
+    if any(copy_path(model).glob("*.safetensors")):
+        return
+    top = Bucket.of(model.top)
+    for folder, _, names in os.walk(copy_path(top)):
+        weights = [name for name in names if name.endswith(".safetensors")]
+        source = top / str(Path(folder).relative_to(copy_path(top)))
+        # Another job may have fetched it, with credentials that this one lacks.
+        with contextlib.suppress(*STORAGE_ERRORS):
+            if weights and Path(folder).name == "model" and not (source / weights[0]).is_file():
+                forget(source)
 
 
 @contextlib.contextmanager

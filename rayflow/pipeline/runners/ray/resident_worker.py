@@ -28,7 +28,7 @@ from rayflow.pipeline.runners.ray.checkpoints import PREFIX, ResidentStore
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, heartbeats
 from rayflow.pipeline.runners.ray.monitor import record
 from rayflow.pipeline.runners.ray.stream import leave_cores_to_others, leaves_cores_to_others, log_to
-from rayflow.pipeline.runners.resident import Residents, release_memory, role_of
+from rayflow.pipeline.runners.resident import Residents, role_of
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.redaction import redact_streams
 from rayflow.runtime.hardware import cores_to_share, gpu_to_itself, hide_gpus
@@ -162,10 +162,13 @@ class ResidentWorker:
         # Ray shows each actor its own GPU only, so that is device 0.
         variables = {"RANK": rank, "WORLD_SIZE": world_size, "LOCAL_RANK": 0}
         variables |= {"MASTER_ADDR": address[0], "MASTER_PORT": address[1]}  # type: ignore[dict-item]
+
+        def train() -> None:
+            with self._residents.training():
+                self._train(job, rank, world_size, address)
+
         with environment(variables):  # an engine that starts later must not inherit them
-            await self._in_thread("normal", self._train, job, rank, world_size, address)
-        # Tensors that DeepSpeed's autograd nodes hold become garbage only when a pass has freed these.
-        await self._in_thread("normal", release_memory, 3)
+            await self._in_thread("normal", train)
 
     def _train(self, job: TrainJob, rank: int, world_size: int, address: tuple[str, int]) -> None:
         from torch import distributed
@@ -173,7 +176,6 @@ class ResidentWorker:
         from rayflow.training.backends.deepspeed import DeepSpeedBackend, import_deepspeed, logs_to
         from rayflow.training.loop import train
 
-        self._residents.free_gpu()
         self._use_cores(world_size == 1 and not self._num_gpus)
         if not self._has_trained:
             # DeepSpeed runs the garbage collector several times a start, which would go through all imported modules.

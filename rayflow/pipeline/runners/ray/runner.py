@@ -21,10 +21,11 @@ import ray
 from rayflow.config import ComputeOptions, PoolOptions
 from rayflow.config.run import WorkerRange
 from rayflow.errors import StageError
-from rayflow.pipeline.placement import OTHER_MACHINES, check_groups, machine, shortages
+from rayflow.pipeline.placement import OTHER_MACHINES, check_groups, machine, models_on_cpus, shortages
 from rayflow.pipeline.progress.workers import HEARTBEATS
 from rayflow.pipeline.run_dir import run_name
 from rayflow.pipeline.runners.base import Metrics, OnStep
+from rayflow.pipeline.runners.executors import RAY_DATA, RAY_TRAIN, RESIDENT, record_executor
 from rayflow.pipeline.runners.ray.auth import keep_token_private, make_private_token, open_to_others
 from rayflow.pipeline.runners.ray.checkpoints import is_begun_by_ray_train
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, listening
@@ -143,7 +144,7 @@ class RayRunner:
             machines = [machine(f"node {i}", have, pools) for i, have in enumerate(alive, start=1)]
             for told in shortages(stages, machines):  # an autoscaling cluster may hold no such machines yet
                 warn(told)
-        warn(_idle_gpus(stages, self._have("GPU")))
+        warn(models_on_cpus(stages, self._have("GPU")))
         if self._elsewhere:
             warn(_grows_anywhere(stages))
 
@@ -163,7 +164,9 @@ class RayRunner:
         """On the resident workers, or as one Ray Data pipeline for all stages of the stream."""
         options = StreamOptions(self._logs, self._compute.max_restarts, self._compute.stall_minutes)
         if self._residents is not None and self._residents.run_shards(workers, shards, options, check):
+            record_executor(self._logs, RESIDENT)
             return
+        record_executor(self._logs, RAY_DATA)
         warn(crowded(workers, self._have("CPU"), self._num_nodes))
         run_stream(workers, shards, options, check)
 
@@ -195,12 +198,18 @@ class RayRunner:
             listening(TRAINING),
             stall_watch(minutes, lambda: _training_progress(job), lambda: heading, self._logs),
         ):
-            if self._residents is not None and not is_begun_by_ray_train(job.checkpoints_dir):
+            # A resident worker sees only its own GPU, so it cannot borrow the others' to evaluate a checkpoint.
+            borrows_gpus = job.judge is not None and pool.num_gpus * pool.most_workers > 1
+            if self._residents is not None and not (
+                borrows_gpus or is_begun_by_ray_train(job.checkpoints_dir)
+            ):
                 with tail_metrics(job.metrics_path, on_metrics):
                     if self._residents.train(job, pool):
+                        record_executor(self._logs, RESIDENT)
                         return read_metrics(job.metrics_path)
                 compute = replace(compute, after_loss=self._residents.has_lost_a_worker)
             self.release()
+            record_executor(self._logs, RAY_TRAIN)
             return train_with_ray(job, compute, "checkpoints", job.output_dir, on_metrics).metrics_history
 
     def release(self) -> None:
@@ -237,17 +246,6 @@ def _wait_for(address: str) -> None:
             if time.monotonic() > until:
                 raise StageError(f"No Ray cluster responds at '{address}': {error}") from error
         time.sleep(1)
-
-
-def _idle_gpus(stages: Sequence[ShardStage], gpus: float) -> str:
-    """What to say of stages that hold a model and ask for no GPU where Ray has some; "" if there are none."""
-    slow = [stage.name for stage in stages if stage.models and not stage.pool.num_gpus]
-    if not gpus or not slow:
-        return ""
-    return (
-        f"Ray has {gpus:g} GPUs, and these stages request none and run on the CPU: {', '.join(slow)}. Give "
-        "their pools num_gpus in the compute block."
-    )
 
 
 def _grows_anywhere(stages: Sequence[ShardStage]) -> str:

@@ -221,7 +221,7 @@ def _run_pipeline(
     data = ray.data.from_items(items, override_num_blocks=len(items))
     alone, channel = is_one_cpu_worker(pools), secrets.token_hex(8)
     for worker in workers:
-        data = _add(data, worker, options, alone, channel, count_own(workers[0], pending))
+        data = _add(data, worker, options, alone, channel, count_own(workers[0], pending), len(pending))
     try:
         with watched(workers, options, channel):
             for _ in data.iter_batches(batch_size=1, prefetch_batches=0):
@@ -250,6 +250,7 @@ def _add(
     alone: bool,
     channel: str,
     num_bundles: int,
+    with_guests: int,
 ) -> ray.data.Dataset:
     stage = worker.stage
     pool = stage.pool
@@ -260,9 +261,11 @@ def _add(
         given = {"worker": worker, "folder": os.getcwd()}
         return data.map_batches(run_task, batch_size=1, fn_kwargs=given, **resources)
     share = fair_share(pool, num_bundles)
+    # An actor that gets no shard would still load its model, and make an autoscaler start a node.
+    size = min(pool.num_workers, with_guests) if isinstance(pool.num_workers, int) else pool.num_workers
     strategy = ray.data.ActorPoolStrategy(
         max_concurrent_calls_per_actor=min(pool.in_flight, share),
-        **_pool_size(pool.num_workers, pool.in_flight, share),
+        **_pool_size(size, pool.in_flight, share),
     )
     return data.map_batches(
         ShardActor,
