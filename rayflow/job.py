@@ -18,6 +18,7 @@ from rayflow.config.job_kinds import kind_of
 from rayflow.config.reward import RewardConfig
 from rayflow.core.formatting import verbatim
 from rayflow.errors import ConfigError
+from rayflow.evaluation.verdict import Outcome
 from rayflow.notifications.announce import Announcement, announced
 from rayflow.notifications.event import Event, Subject
 from rayflow.pipeline.checks.capacity import ask_cluster, needs, print_needs
@@ -37,7 +38,7 @@ from rayflow.pipeline.residency import MakeRunner, runners
 from rayflow.pipeline.retry.stages import rows_to_retry, say_retry
 from rayflow.pipeline.reuse import reselected
 from rayflow.pipeline.rounds import checked_rounds, renew, round_configs, write_summary
-from rayflow.pipeline.run_dir import keep_defaults
+from rayflow.pipeline.run_dir import best_round, keep_defaults, stored_choice
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.tracking import Tracking
 from rayflow.pipeline.user_code.changes import check_code
@@ -183,10 +184,15 @@ def _run_rounds(
         results += [f"drift {each['drift']['kl']:.3f}"] if each.get("drift") else []
         benchmarks = (each.get("benchmarks") or {}).items()
         results += [f"{name} {result['policy']['accuracy']:.1%}" for name, result in benchmarks if result]
+        if each["choice"]["better"] is not None or each["choice"]["verdict"] == Outcome.WORSE:
+            results.append(f"verdict: {each['choice']['verdict']}")
         lines.append(f"round {each['round']}: {', '.join(results) or 'not evaluated'}")
         console.print(verbatim(lines[-1]))
+    if (best := best_round(config.root)).name != plan.config.name:
+        lines.append(f"Use {best}: it is the last round with a better model.")
+        console.print(verbatim(lines[-1]), soft_wrap=True)
     manifests = config.root.glob(f"round-*/{_MANIFESTS}")
-    return completed(plan.config.root / PAGE, "\n".join(lines), manifests, config.root / SUMMARY)
+    return completed(best / PAGE, "\n".join(lines), manifests, config.root / SUMMARY)
 
 
 def _run_once(
@@ -235,10 +241,11 @@ def write_report(folder: Place, console: Console) -> None:
 def _report(plan: Plan, console: Console) -> tuple[Place, str]:
     path, lead = kind_of(plan.config).report(plan)
     console.print(f"\n{verbatim(lead)}")
-    if (model := trained_model(plan)) is not None:
+    if isinstance(plan.config, RunConfig) and (model := trained_model(plan)) is not None:
         console.print(f"[bold]Model:[/] {verbatim(model)}", soft_wrap=True)
-        command = serve_command(model, plan.config.policy_engine)
-        console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
+        if stored_choice(plan.config.root)["verdict"] != Outcome.WORSE:
+            command = serve_command(model, plan.config.policy_engine)
+            console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
     console.print(f"[bold]Report:[/] {verbatim(path)}", soft_wrap=True)
     return path, lead
 

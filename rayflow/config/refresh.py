@@ -85,15 +85,21 @@ class RetentionOptions(Options):
     models: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
 
 
+_Bar = Annotated[float, Field(ge=0, lt=1)] | Literal["auto"] | None
+
+
 class PromoteOptions(Options):
     """When a newly trained model replaces the model in service, and how it is deployed.
 
     Attributes:
-        min_win_rate: the lower confidence bound of the win rate against the model in service must exceed this.
-        max_benchmark_drop: the maximum drop in accuracy on each of `evaluate.benchmarks`; 0.01 is one point.
-        max_guard_rise: the maximum rise in the fraction of held-out responses that fail a guard of the reward.
+        min_win_rate: the lower confidence bound of the win rate against the model in service must exceed this. Below
+            0.5 the model need not be better, and with 0 the deciding reward holds nothing back.
+        max_benchmark_drop: the maximum drop in accuracy on each of `evaluate.benchmarks`; 0.01 is one point. "auto"
+            follows the run's verdict: no significant drop.
+        max_guard_rise: the maximum rise in the fraction of held-out responses that fail a guard of the reward. "auto"
+            follows the run's limit.
         max_length_change: the maximum relative change of the held-out responses' mean length.
-        check_collapse: hold back a model whose report shows signs of collapse.
+        check_collapse: hold back a model that breaks one of the run's limits on length, faults and phrases.
         start_from: training continues from the model in "service", or starts from the "base" `model` in every
             refresh.
         resample: the fraction of the table's rows that a refresh samples again, oldest first, among the rows of
@@ -104,8 +110,8 @@ class PromoteOptions(Options):
     """
 
     min_win_rate: float = Field(default=0.5, ge=0, lt=1)
-    max_benchmark_drop: float | None = Field(default=0.01, ge=0, lt=1)
-    max_guard_rise: float | None = Field(default=0.05, ge=0, lt=1)
+    max_benchmark_drop: Annotated[_Bar, Earlier(defaults=(0.01,))] = "auto"
+    max_guard_rise: Annotated[_Bar, Earlier(defaults=(0.05,))] = "auto"
     max_length_change: float | None = Field(default=None, gt=0)
     check_collapse: bool = True
     start_from: Literal["service", "base"] = "service"

@@ -45,7 +45,7 @@ from rayflow.notifications.options import NotifyOptions
 from rayflow.pairing.limits import PairLimits
 from rayflow.sources.options import PromptSource
 from rayflow.storage.paths import Place, as_place, is_url
-from rayflow.training.options import TrainOptions
+from rayflow.training.options import LimitOptions, TrainOptions
 
 
 class PromptOptions(Options):
@@ -155,11 +155,12 @@ class EvaluationOptions(Options):
         rewards: second opinions by name: rewards that never select responses or train. The first one decides whether
             the model is better, and which model `train.choose` keeps.
         drift: the change on ordinary prompts. null skips it.
+        limits: what a better model must keep, in a run without a search. A search has `train.choose.limits`.
     """
 
     # What a model holds is in the fingerprint of the stage that samples from it, not where it lies.
     # So is its engine. Benchmarks, second opinions and drift have stages of their own.
-    HARDWARE = frozenset({"baseline_model", "benchmarks", "engine", "rewards", "drift"})
+    HARDWARE = frozenset({"baseline_model", "benchmarks", "engine", "rewards", "drift", "limits"})
 
     baseline: Literal["sft", "target"] = "sft"
     baseline_model: str | None = None
@@ -173,6 +174,7 @@ class EvaluationOptions(Options):
         dict[str, MemberOptions], Field(max_length=8), AfterValidator(check_reward_names), Earlier(absent={})
     ] = {}
     drift: Annotated[DriftOptions | None, Earlier(absent=None)] = DriftOptions()
+    limits: Annotated[LimitOptions | None, Earlier(absent=None)] = None
 
     def against(self, baseline_model: str, first_model: str) -> EvaluationOptions:
         """For a later round or refresh: drift stays relative to the first model, so that it cannot add up unseen."""
@@ -503,6 +505,10 @@ class RunConfig(JobConfig):
         choose = self.train.choose
         if choose and not self.train.searches and self.prompts.validation is None:
             raise ValueError("train.choose compares checkpoints on held-out prompts: set prompts.validation")
+        if self.train.searches and self.evaluate.limits is not None:
+            raise ValueError(
+                "this run chooses its model under limits: move evaluate.limits to train.choose.limits"
+            )
         if self.evaluate.drift is None and self.train.stay_close:
             raise ValueError("train.stay_close needs ordinary prompts: set evaluate.drift: {}")
         if self.evaluate.drift is None and choose and choose.limits and choose.limits.max_drift:
@@ -521,6 +527,16 @@ class RunConfig(JobConfig):
     def rewards(self) -> tuple[KindOptions, ...]:
         """The second opinions, and then the training reward. The first one decides between models."""
         return (*self.evaluate.rewards.values(), *filter(None, [self.reward]))
+
+    @property
+    def limits(self) -> LimitOptions:
+        """What a model must keep to be called better."""
+        return (self.train.choose and self.train.choose.limits) or self.evaluate.limits or LimitOptions()
+
+    @property
+    def limits_key(self) -> str:
+        """Where they are set."""
+        return "train.choose.limits" if self.train.searches else "evaluate.limits"
 
     @property
     def measures_drift(self) -> bool:

@@ -54,6 +54,17 @@ def excludes_half(
     return (low > 0.5 or high < 0.5) and 2 * 0.5**decided <= 1 - confidence
 
 
+def sign_flip_p(differences: np.ndarray, chance: float = 0.5) -> float:
+    """The probability of so large a sum of paired differences [n], if each is positive with probability `chance`."""
+    sizes = np.abs(differences[differences != 0])
+    won = differences[differences > 0].sum()
+    if len(sizes) > 200:  # the normal approximation, with a continuity correction
+        spread = math.sqrt(2 * chance * (1 - chance) * (sizes**2).sum())
+        return math.erfc((won - sizes.min() / 2 - chance * sizes.sum()) / spread) / 2 if spread else 0.0
+    drawn = (np.random.default_rng(0).random((9_999, len(sizes)), np.float32) < chance) @ sizes
+    return (1 + int(np.count_nonzero(drawn >= won * (1 - 1e-9)))) / (1 + len(drawn))
+
+
 def bootstrap_means(
     values: np.ndarray, rng: np.random.Generator, *, num_resamples: int = 2_000, confidence: float = 0.95
 ) -> np.ndarray:

@@ -70,6 +70,11 @@ def copied_fraction(words: Sequence[str], source: Sequence[str], size: int = 4) 
     return sum(run in known for run in runs) / len(runs) if runs else 0.0
 
 
+def phrases(words: Sequence[str], size: int, like: Sequence[str]) -> set[str]:
+    """The runs of `size` words, where a word has as many characters as in the script of `like`."""
+    return {" ".join(run) for run in _runs(words, size * _word_length(like))}
+
+
 def content_words(words: Iterable[str]) -> set[str]:
     """The stems of lower-case words, without English function words; "cities" and "city" have one stem."""
     return {_stem(word) for word in words if word not in _FUNCTION} - _INSTRUCTION

@@ -11,7 +11,7 @@ import numpy as np
 
 from rayflow.core.formatting import fixed, percent
 from rayflow.core.rows import Responses
-from rayflow.core.text import split_words
+from rayflow.core.text import phrases, split_words
 from rayflow.rewards.guards import COPIED, OFF_TOPIC, REPETITIVE, Guards
 
 SHRUNK = 2 / 3
@@ -118,32 +118,54 @@ def collapse(
     topic_column: str | None = None,
     phrase_rise: float = PHRASE_RISE,
     phrase_min_prompts: int = PHRASE_MIN_PROMPTS,
+    gold: Sequence[Responses] = (),
 ) -> Collapse:
-    """Compare (policy, baseline) responses by prompt; `topic_column` is used where a row has it."""
+    """Compare (policy, baseline) responses by prompt; `topic_column` is used where a row has it.
+
+    What is usual in `gold`, the prompts' gold answers as responses, counts as the baseline's.
+    """
     policy, baseline = zip(*rows[:: -(-len(rows) // MAX_PROMPTS)], strict=True)
-    stats = _text_stats(baseline, topic_column), _text_stats(policy, topic_column)
-    return Collapse(*stats, _shared_phrase(baseline, policy, phrase_rise, phrase_min_prompts, _own_phrases))
+    before, after = _text_stats(baseline, topic_column), _text_stats(policy, topic_column)
+    if gold:
+        before = _more_lenient(before, _text_stats(gold, topic_column))
+    return Collapse(
+        before, after, _shared_phrase(baseline, policy, gold, phrase_rise, phrase_min_prompts, _own_phrases)
+    )
+
+
+def _more_lenient(first: TextStats, second: TextStats) -> TextStats:
+    """The lower of each length, and the higher of each fraction."""
+    merged = {}
+    for name, value in asdict(first).items():
+        pick = min if name.startswith("mean_words") else max
+        merged[name] = pick(value, getattr(second, name))
+    return TextStats(**merged)
 
 
 def echo(
-    rows: Sequence[tuple[Responses, Responses]], max_rise: float, min_prompts: int
+    rows: Sequence[tuple[Responses, Responses]],
+    max_rise: float,
+    min_prompts: int,
+    gold: Sequence[Responses] = (),
 ) -> SharedPhrase | None:
     """A shared phrase that is the prompts' own but for one word, as when responses begin "In one sentence, the"."""
     policy, baseline = zip(*rows, strict=True)
-    return _shared_phrase(baseline, policy, max_rise, min_prompts, _echoes)
+    return _shared_phrase(baseline, policy, gold, max_rise, min_prompts, _echoes)
 
 
 def _shared_phrase(
     baseline: Sequence[Responses],
     policy: Sequence[Responses],
+    gold: Sequence[Responses],
     max_rise: float,
     min_prompts: int,
     phrases_of: Callable[[Responses], set[str]],
 ) -> SharedPhrase | None:
     """The phrase whose frequency rose most, if it rose by more than `max_rise`."""
-    before, after = (
-        Counter(phrase for row in rows for phrase in phrases_of(row)) for rows in (baseline, policy)
+    before, after, usual = (
+        Counter(phrase for row in rows for phrase in phrases_of(row)) for rows in (baseline, policy, gold)
     )
+    before |= usual
     frequent = sorted(phrase for phrase, num in after.items() if num >= min_prompts)
     text = max(frequent, key=lambda phrase: after[phrase] - before[phrase], default="")
     if after[text] - before[text] <= max_rise * len(policy):
@@ -153,12 +175,8 @@ def _shared_phrase(
 
 def _own_phrases(row: Responses) -> set[str]:
     """Those of the first response that are not in the prompt."""
-
-    def phrases(text: str) -> set[str]:
-        words = split_words(text)
-        return {" ".join(words[at : at + PHRASE_WORDS]) for at in range(len(words) - PHRASE_WORDS + 1)}
-
-    return phrases("".join(row.responses[:1])) - phrases(row.text)
+    words = split_words("".join(row.responses[:1]))
+    return phrases(words, PHRASE_WORDS, words) - phrases(split_words(row.text), PHRASE_WORDS, words)
 
 
 def _echoes(row: Responses) -> set[str]:

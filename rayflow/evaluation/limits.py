@@ -5,19 +5,23 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 from rayflow.core.formatting import percent
 from rayflow.core.rows import Responses
-from rayflow.core.text import split_words
 from rayflow.errors import RewardError
 from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse, echo
+from rayflow.evaluation.constant import gold_text, gold_verifier
 from rayflow.evaluation.drift import Drift
 from rayflow.rewards.base import RewardNeeds, guard_faults, reward_needs
+from rayflow.rewards.by_task import scorers_of
 from rayflow.rewards.verifiers.base import ConclusiveOptions
 from rayflow.training.options import LimitOptions
 
 _ONE_ANSWER = 0.95
+_FEWEST_PROMPTS = 4
+"""Of one task among several. The mean length of fewer is noise."""
 Pairs = Sequence[tuple[Responses, Responses]]
 """The policy's and the baseline's responses to each prompt."""
 
@@ -34,16 +38,29 @@ def broken_limits(
         rewards: the run's, built but not set up.
     """
     pairs = pairs[:: math.ceil(len(pairs) / MAX_PROMPTS) or 1]
-    parts = [part for reward in rewards for part in reward_parts(reward)]
-    guarded = [needs for needs in map(reward_needs, parts) if needs.guards is not None]
-    found = [*(_of_drift(limits, drift) if drift else ()), *_of_guards(limits, pairs, guarded)]
-    # With a gold answer, a model that replies with one word or in a fixed format has learned its task.
-    if any(isinstance(getattr(part, "options", None), ConclusiveOptions) for part in parts):
-        found += _of_one_answer(limits, pairs)
-    elif pairs:
-        topic_column = next((each.guards.topic_column for each in guarded if each.guards), None)
-        found += _of_collapse(limits, pairs, topic_column)
+    found = list(_of_drift(limits, drift)) if drift else []
+    for rows, scorers in _tasks(pairs, rewards):
+        guarded = [needs for needs in map(reward_needs, scorers) if needs.guards is not None]
+        found += _of_guards(limits, rows, guarded)
+        # Where a verifier decides, a model that replies with one word or in a fixed format has learned its task.
+        is_conclusive = any(isinstance(getattr(part, "options", None), ConclusiveOptions) for part in scorers)
+        if not is_conclusive:
+            topic_column = next((each.guards.topic_column for each in guarded if each.guards), None)
+            found += _of_collapse(limits, rows, topic_column)
+        may_repeat = is_conclusive or gold_text(rows[0][0]) is not None
+        if may_repeat and not any(gold_verifier(each, rows[0][0]) for each in rewards[:1]):
+            found += _of_one_answer(limits, rows)
     return {name: "; ".join(text for key, text in found if key == name) for name, _ in found}
+
+
+def _tasks(pairs: Pairs, rewards: Sequence[Any]) -> list[tuple[Pairs, list[Any]]]:
+    """The rows that the same rewards and members score, with those. Rows with a gold answer stand apart."""
+    tasks: dict[tuple[int, ...], tuple[list[Any], list[Any]]] = {}
+    for pair in pairs:
+        scorers = [part for reward in rewards for part in scorers_of(reward, pair[0])]
+        key = (gold_text(pair[0]) is None, *map(id, scorers))
+        tasks.setdefault(key, ([], scorers))[0].append(pair)
+    return [task for task in tasks.values() if len(task[0]) >= min(_FEWEST_PROMPTS, len(pairs))]
 
 
 def reward_parts(reward: Any) -> Iterator[Any]:
@@ -76,18 +93,28 @@ def _of_guards(limits: LimitOptions, pairs: Pairs, guarded: list[RewardNeeds]) -
 
 
 def _of_one_answer(limits: LimitOptions, pairs: Pairs) -> Iterator[tuple[str, str]]:
-    """A model that always gives the commonest label beats one that rambles, and has not learned its task."""
-    texts = [" ".join(split_words(text)) for row, _ in pairs for text in row.responses]
-    if limits.max_fault_rise is not None and len(pairs) >= PHRASE_MIN_PROMPTS:
+    """For rewards that cannot score a constant answer: under a schema, one valid response passes for every prompt."""
+    texts = [" ".join(text.casefold().split()) for row, _ in pairs for text in row.responses]
+    is_usual = _is_one_answer([gold_text(row) or row.prompt_id for row, _ in pairs])
+    if (
+        limits.max_fault_rise is not None
+        and len(pairs) >= PHRASE_MIN_PROMPTS
+        and _is_one_answer(texts)
+        and not is_usual
+    ):
         ((text, number),) = Counter(texts).most_common(1)
-        if number >= _ONE_ANSWER * len(texts):
-            yield "max_fault_rise", f'{percent(number / len(texts), 0)} of responses are "{text[:40]}"'
+        yield "max_fault_rise", f'{percent(number / len(texts), 0)} of responses are "{text[:40]}"'
+
+
+def _is_one_answer(texts: list[str]) -> bool:
+    return max(Counter(texts).values()) >= _ONE_ANSWER * len(texts)
 
 
 def _of_collapse(limits: LimitOptions, pairs: Pairs, topic_column: str | None) -> Iterator[tuple[str, str]]:
     # A small run has fewer validation prompts than a phrase needs elsewhere.
     min_prompts = min(PHRASE_MIN_PROMPTS, max(4, len(pairs) // 3))
-    found = collapse(pairs, topic_column, limits.max_phrase_rise or 1.0, min_prompts)
+    gold = [replace(row, responses=(text,)) for row, _ in pairs if (text := gold_text(row))]
+    found = collapse(pairs, topic_column, limits.max_phrase_rise or 1.0, min_prompts, gold)
     if text := found.shrinkage(limits.min_length_ratio or 0):
         yield "min_length_ratio", text
     for fault, before, after in found.faults:
@@ -95,7 +122,9 @@ def _of_collapse(limits: LimitOptions, pairs: Pairs, topic_column: str | None) -
             yield "max_fault_rise", _rise(fault, before, after)
     if phrase := found.shared_phrase:
         yield "max_phrase_rise", _rise(f'contain "{phrase.text}"', phrase.baseline, phrase.policy)
-    elif limits.max_fault_rise is not None and (phrase := echo(pairs, limits.max_fault_rise, min_prompts)):
+    elif limits.max_fault_rise is not None and (
+        phrase := echo(pairs, limits.max_fault_rise, min_prompts, gold)
+    ):
         yield "max_fault_rise", _rise(f'echo the prompt with "{phrase.text}"', phrase.baseline, phrase.policy)
 
 

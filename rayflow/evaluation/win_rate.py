@@ -84,7 +84,9 @@ def compare(policy_rewards: np.ndarray, baseline_rewards: np.ndarray) -> tuple[f
 
 
 def comparable(
-    rewards: tuple[np.ndarray, np.ndarray], unfinished: tuple[np.ndarray, np.ndarray]
+    rewards: tuple[np.ndarray, np.ndarray],
+    unfinished: tuple[np.ndarray, np.ndarray],
+    is_verified: bool = False,
 ) -> tuple[np.ndarray, np.ndarray] | None:
     """Both sides' rewards with one below every answer's for the responses that never came to one.
 
@@ -93,12 +95,15 @@ def comparable(
     Args:
         rewards: the policy's [m] and the baseline's [b], float64; of unfinished responses any, or NaN.
         unfinished: which they are, [m] and [b] bool.
+        is_verified: under a verifier they get 0 instead, and tie with wrong answers.
 
     Returns:
         The rewards to compare; None where there is no answer on either side.
     """
     if not any(side.any() for side in unfinished):
         return rewards
+    if is_verified:
+        return np.where(unfinished[0], 0.0, rewards[0]), np.where(unfinished[1], 0.0, rewards[1])
     answers = np.concatenate([side[~without] for side, without in zip(rewards, unfinished, strict=True)])
     if not len(answers):
         return None

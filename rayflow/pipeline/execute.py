@@ -183,9 +183,11 @@ class Pipeline:
     def _run_steps(self, wanted: Collection[str], code: CodeCheck) -> None:
         steps = [[stage for stage in step if stage.name in wanted] for step in self._plan.steps]
         for place, step in enumerate(steps):
-            todo = []
+            todo, skipped = [], self._plan.skipped
             for stage in step:
                 artifact = self._plan.artifacts[stage.name]
+                if stage.name in skipped:
+                    continue
                 if not artifact.committed:
                     todo.append(stage)
                 elif stage.name not in self._listed:  # else it has run ahead, beside an earlier stage

@@ -11,6 +11,7 @@ stages its configuration asks for.
 from __future__ import annotations
 
 import itertools
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -151,6 +152,30 @@ class Plan:
         seen = tuple(self._as_seen_by(stage.name, name, self.artifacts) for name in sources)
         return ShardWorker(stage, seen, self.artifacts[stage.name], self.identities[stage.name])
 
+    def of_all_rounds(self, name: str) -> list[Artifact]:
+        """A stage's artifact, after those of the run's earlier rounds."""
+        root, number = self.config.root, re.fullmatch(r"round-(\d+)", self.config.name)
+        earlier = (root.parent / f"round-{each}" for each in range(1, int(number[1]) if number else 0))
+        folders = [folder for each in earlier for folder in stored_stages(each).get(name, [])[-1:]]
+        return [*map(Artifact, folders), self.artifacts[name]]
+
+    @property
+    def is_untrained(self) -> bool:
+        """Whether the run's model is a copy of the one that it began with, because no search found a better one."""
+        if not (isinstance(self.config, RunConfig) and self.config.train.searches and "train" in self.stages):
+            return False
+        return all(
+            each.committed and not each.manifest().extra["num_steps"] for each in self.of_all_rounds("train")
+        )
+
+    @property
+    def skipped(self) -> list[str]:
+        """The stages that would evaluate such a copy."""
+        if not self.is_untrained:
+            return []
+        names = list(self.stages)
+        return [name for name in names[names.index("train") :] if not self.artifacts[name].committed]
+
     def left(self, only: Collection[str] | None = None, redo: Collection[str] = ()) -> list[Stage]:
         """The stages that are to be computed, in order.
 
@@ -158,10 +183,13 @@ class Plan:
             only: stages to look at; all if None.
             redo: stages that are computed again although they are stored.
         """
+        skipped = () if "train" in redo else self.skipped
         return [
             stage
             for name, stage in self.stages.items()
-            if (only is None or name in only) and (name in redo or not self.artifacts[name].committed)
+            if name not in skipped
+            and (only is None or name in only)
+            and (name in redo or not self.artifacts[name].committed)
         ]
 
     def dependents(self, names: Iterable[str]) -> list[str]:

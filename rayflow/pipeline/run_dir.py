@@ -172,6 +172,18 @@ def last_round(folder: Place) -> Place:
     return begun[-1].parent if begun else folder
 
 
+def best_round(folder: Place) -> Place:
+    """The last round whose model is better than the one that the run began with; else as `last_round`."""
+    better = [path.parent for path in begun_configs(folder) if stored_choice(path.parent).get("better")]
+    return better[-1] if better else last_round(folder)
+
+
+def stored_choice(folder: Place) -> dict[str, Any]:
+    """A run's verdict, as its last report gave it; empty before training."""
+    path = folder / "summary.json"
+    return (read_json(path).get("choice") or {}) if path.exists() else {}
+
+
 def _is_just_begun(root: Place) -> bool:
     """Whether a folder holds no more than what is there before `run.json`, by which a run is known."""
     return all(path.name == ".lock" or path.name.startswith((".run.json.", PROBE)) for path in root.iterdir())

@@ -199,7 +199,9 @@ def _planned(root: Place) -> list[str] | None:
     from rayflow.pipeline.plans.stored import open_any
 
     try:
-        return list(open_any(root).stages)
+        plan = open_any(root)
+        skipped = plan.skipped
+        return [name for name in plan.stages if name not in skipped]
     except RayflowError:
         return None
 

@@ -32,7 +32,10 @@ def method_name(config: RunConfig) -> str:
     if config.select is None or config.pair is None:
         return loss
     if needs(build("loss", config.train.loss)).imitates:
-        if config.sample.has_other_models:
+        sample = config.sample
+        # A later round names its own policy, or the first one, as the model that samples.
+        is_own = sample.model in (None, config.model, config.evaluate.baseline_model)
+        if sample.resolved_sources or sample.weaker_model or not is_own:
             return "distillation"
         return "ReST" if config.select.kind == "threshold" else "RAFT"
     if config.select.kind in ("rejection", "gumbel"):

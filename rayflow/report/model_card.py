@@ -92,11 +92,12 @@ def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[st
     rows = "\n".join(f"| {name} | {escape_markdown(value)} |" for name, value in facts.items())
     settings = yaml.safe_dump(_settings(config), sort_keys=False, allow_unicode=True)
     remarks = "".join(f"\n- {escape_markdown(note)}" for note in notes)
-    tables = benchmarks_markdown(benchmark_sections(plan))
+    tables = "" if plan.is_untrained else benchmarks_markdown(benchmark_sections(plan))
     benchmarks = f"## Benchmarks\n\n{tables}\n\n" if tables else ""
+    made = "An unchanged copy of the base model, saved" if plan.is_untrained else "Trained"
     return (
         f"---\n{yaml.safe_dump(header, sort_keys=False)}---\n\n# {config.name}\n\n"
-        f"Trained with rayflow {__version__}.\n\n| | |\n|---|---|\n{rows}\n\n"
+        f"{made} with rayflow {__version__}.\n\n| | |\n|---|---|\n{rows}\n\n"
         f"## Scores\n\n{escape_markdown(scores)}\n{remarks}\n\n{benchmarks}"
         f"{_prompting(config) if isinstance(config, RunConfig) else ''}"
         f"{_serving(folder) if is_adapter else ''}"
@@ -129,7 +130,7 @@ def _fenced(text: str) -> str:
 def trained_model(plan: Plan) -> Place | None:
     """The directory of a run's model; None before training, after its removal, or if the starting model won."""
     trained = committed(plan).get("train") if isinstance(plan.config, RunConfig) else None
-    if trained is None or not trained.manifest().extra.get("num_steps"):
+    if trained is None or plan.is_untrained:
         return None
     return trained.folder / "model" if (trained.folder / "model").is_dir() else None
 

@@ -16,6 +16,7 @@ from rayflow.core import formatting as words
 from rayflow.core.options import KindOptions
 from rayflow.errors import RayflowError
 from rayflow.evaluation.collapse import Collapse, collapse
+from rayflow.evaluation.verdict import Outcome
 from rayflow.pipeline.checks.reward_inputs import legacy_warnings
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plan import Plan
@@ -133,7 +134,8 @@ class ReportData(JobReport):
         position_bias: of a pairwise reward that reads both orders, by what its verdicts were for.
         notes: further remarks for the reader, one sentence or two each, plain text.
         not_part_of_run: sections that this kind of run does not have; the report passes over them.
-        model_path, serve: the trained model's directory, and the command that serves it; "" without a model.
+        model_path, serve: the trained model's directory, and the command that serves it; "" without a model. A
+            worse model gets no command.
         folder: the run's, as a command names it; "" if it is not known.
     """
 
@@ -173,7 +175,8 @@ class ReportData(JobReport):
     @property
     def evaluates_nothing(self) -> bool:
         """Whether the run has neither held-out prompts nor benchmarks."""
-        return "evaluation" in self.not_part_of_run and not self.benchmarks
+        is_skipped = self.verdict is not None and self.verdict.is_untrained
+        return "evaluation" in self.not_part_of_run and not self.benchmarks and not is_skipped
 
 
 def report(plan: Plan) -> tuple[Place, str]:
@@ -203,16 +206,17 @@ def collect(plan: Plan) -> ReportData:
     compared = evaluated and plan.stages["evaluate"].compared
     shared = overlaps(done, plan.stages)
     absent = ("selection", "pairing") if not parts else () if plan.method.unit == "pairs" else ("pairing",)
-    benchmarks = benchmark_sections(plan)
-    unevaluated = () if "evaluate" in plan.stages else ("evaluation", "samples")
+    benchmarks = () if plan.skipped else benchmark_sections(plan)
+    unevaluated = () if "evaluate" in plan.stages and not plan.is_untrained else ("evaluation", "samples")
     pairs, needs = answered(plan) if evaluated else [], plan.method.reward_needs
-    model = trained_model(plan)
+    model, verdict = trained_model(plan), verdict_section(plan, pairs, benchmarks)
+    is_worse = verdict is not None and verdict.verdict.outcome == Outcome.WORSE
     topic_column = needs.guards.topic_column if needs.guards else None
     return ReportData(
         **job_facts(plan),
         method=" x ".join(method if parts else (f"{config.source} data", *method)),
         method_name=method_name(config),
-        verdict=verdict_section(plan, pairs, benchmarks),
+        verdict=verdict,
         model=model_name(config.model),
         reward=title_of(config.reward)
         if config.reward
@@ -239,7 +243,7 @@ def collect(plan: Plan) -> ReportData:
         position_bias=tuple(position_biases_of(plan, done)),
         folder=str(config.root),
         model_path=str(model or ""),
-        serve=serve_command(model, config.policy_engine) if model else "",
+        serve=serve_command(model, config.policy_engine) if model and not is_worse else "",
         notes=tuple(found.note for found in shared)
         + tuple(given_notes(plan))
         + (_COMPARED if compared else ())
@@ -290,9 +294,6 @@ def lead(data: ReportData) -> str:
     if verdict is not None and verdict.training is not None:
         right = "" if verdict.training.is_binary else gains_lead(data.gains)
         lines = [*verdict_lead(verdict, f"{right} {verdict.training.gain}".strip()), benchmarks]
-        if data.evaluation and (seen := data.evaluation.num_seen):
-            total = words.count(data.evaluation.num_prompts, "evaluation prompt")
-            lines.insert(1, f"It was trained on {seen:,} of the {total}, so the gain may be memorization.")
     else:
         result = _result(data, benchmarks)
         lines = [result] if verdict is None else list(verdict_lead(verdict, result))
@@ -302,10 +303,7 @@ def lead(data: ReportData) -> str:
 def _result(data: ReportData, benchmarks: str) -> str:
     """Of a run without a finished comparison of two models."""
     if data.evaluation is not None:
-        warning = data.collapse.warning if data.collapse else ""
-        return " ".join(
-            filter(None, (warning, gains_lead(data.gains), evaluation_lead(data.evaluation), benchmarks))
-        )
+        return " ".join(filter(None, (gains_lead(data.gains), evaluation_lead(data.evaluation), benchmarks)))
     if benchmarks:
         return f"Before and after training. {benchmarks}"
     if data.training is None:
@@ -323,7 +321,7 @@ def typical_sample(data: ReportData) -> str:
     Returns:
         The prompt, with a response before and after training; "" without any.
     """
-    if data.verdict is not None and data.verdict.learning_rate is None:
+    if data.verdict is not None and data.verdict.is_untrained:
         return ""
     for gains in (data.verdict and data.verdict.checked, data.gains):
         if gains is not None and gains.example is not None:
@@ -375,7 +373,7 @@ def cards(data: ReportData) -> list[Card]:
     if "evaluation" in data.not_part_of_run:
         first = benchmark_cards(data.benchmarks)
     reward = [] if data.reward == "none" else [_reward_card(data)]
-    if (verdict := data.verdict) is not None:
+    if (verdict := data.verdict) is not None and not verdict.is_untrained:
         if verdict.training is not None:  # each gain once
             first, reward = [each.card for each in (*verdict.second[:1], verdict.training)], []
         first = [*first[:2], *drift_card(verdict)]

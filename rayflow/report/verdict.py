@@ -1,4 +1,4 @@
-"""Whether a run has found a better model: second opinions, drift, limits, and the candidates of its search."""
+"""A run's verdict in words, with second opinions, drift, limits, and the candidates of its search."""
 
 from __future__ import annotations
 
@@ -11,11 +11,13 @@ import numpy as np
 from rayflow.config import RunConfig
 from rayflow.core.formatting import count, percent
 from rayflow.core.formatting import reward as reward_text
-from rayflow.core.options import KindOptions, build
+from rayflow.core.options import build
 from rayflow.core.rows import Answered
 from rayflow.evaluation.drift import Drift
 from rayflow.evaluation.limits import broken_limits
+from rayflow.evaluation.verdict import UNTRAINED, Comparison, ModelVerdict, Outcome, Rule, model_verdict
 from rayflow.evaluation.win_rate import WinRate
+from rayflow.pipeline.comparison import comparison_of, seen_prompts
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.drift import drift_of
 from rayflow.pipeline.stages.evaluate import EvaluateStage
@@ -27,27 +29,33 @@ from rayflow.report.charts import Figure, Frame, percents
 from rayflow.report.gains import GainsSection, checked_gains
 from rayflow.report.page import Card, share_card, title_of
 from rayflow.training.options import LimitOptions
-from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT, Candidate, rate_text, winner
+from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT, Candidate, rate_text, unmeasured, winner
+
+_ADVICE: dict[str, str] = {
+    Rule.SEEN: "Give prompts.evaluation other prompts, or set prompts.evaluation_fraction.",
+    Rule.FLAT: "Read the responses, and use a reward that tells them apart.",
+    Rule.BENCHMARK_LOSS: "Try a higher train.stay_close.",
+    Rule.LOWER_MEAN: "Read the responses that lost most.",
+    Rule.FAILURES: "The report lists the failures.",
+    Rule.CONSTANT: "Train for more epochs, or add rows with the rarer answers.",
+}
 
 
 @dataclass(frozen=True, kw_only=True)
 class Opinion(WinRate):
-    """One reward's result on the evaluation prompts.
+    """One reward's result on the unseen evaluation prompts, or on all where there are none.
 
     Attributes:
         name: its key in `evaluate.rewards`; "" for the training reward.
         reward: its kind and settings.
         is_binary: whether all its rewards are 0 or 1. The win rate then only restates the fraction of right responses.
+        direction: see `Comparison`.
     """
 
     name: str
     reward: str
     is_binary: bool
-
-    @property
-    def direction(self) -> int:
-        """1 if the interval shows a gain, -1 if it shows a loss, else 0."""
-        return int(np.sign(self.win_rate - 0.5)) if self.excludes_half else 0
+    direction: int
 
     @property
     def gain(self) -> str:
@@ -80,21 +88,23 @@ class VerdictSection:
     """What is known of a trained model.
 
     Attributes:
+        verdict: see `model_verdict`.
         training: the training reward's result; None without a finished comparison with a model.
         second: the second opinions.
-        broken: see `broken_limits`; on the evaluation prompts and the ordinary ones.
-        fallen: benchmarks with a significant drop.
+        comparison: the deciding one.
+        limits, limits_key: see `RunConfig`.
         candidates: of the search, the starting model first; empty without one.
-        learning_rate, scale: of the run's model; None and 0 where it is the starting model.
+        learning_rate, scale: of the run's model; None and 0 where the search kept its starting model.
         checked: what turned right by the first second opinion; None unless that is binary.
     """
 
+    verdict: ModelVerdict
     training: Opinion | None
     second: tuple[Opinion, ...]
+    comparison: Comparison | None
     drift: Drift | None
     limits: LimitOptions
-    broken: dict[str, str]
-    fallen: tuple[str, ...]
+    limits_key: str
     candidates: tuple[Candidate, ...]
     learning_rate: float | None
     scale: float
@@ -107,13 +117,13 @@ class VerdictSection:
 
     @property
     def better(self) -> bool | None:
-        """None where nothing has decided it."""
-        if self.learning_rate is None:
-            return False
-        if self.deciding is None:
-            return None
-        is_harmed = self.broken or self.fallen or any(each.direction < 0 for each in self.second)
-        return self.deciding.direction > 0 and not is_harmed
+        """None without a comparison of two models."""
+        return None if Rule.UNCOMPARED in self.verdict.reasons else self.verdict.outcome == Outcome.BETTER
+
+    @property
+    def is_untrained(self) -> bool:
+        """See `Plan.is_untrained`."""
+        return Rule.UNTRAINED in self.verdict.reasons
 
     @property
     def chosen(self) -> Candidate | None:
@@ -131,55 +141,77 @@ def verdict_section(
         return None
     candidates, drift = candidates_of(plan.artifacts["train"]), drift_of(plan.artifacts)
     # Against targets, a good model may lose. And a missing stage may be the one that finds the damage.
-    is_compared = bool(pairs) and config.evaluate.baseline == "sft" and not plan.left()
-    named = config.evaluate.rewards.items() if is_compared else ()
-    limits = (config.train.choose and config.train.choose.limits) or LimitOptions()
-    rewards = [build("reward", each) for each in config.rewards]
+    pairs = pairs if config.evaluate.baseline == "sft" else ()
+    comparisons, opinions, checked = [], [], None
+    if pairs and not plan.left() and not plan.skipped:
+        seen = seen_prompts(plan.artifacts["eval-prompts"], plan.of_all_rounds("prompts"))
+        pairs = [pair for pair in pairs if pair[0].prompt_id not in seen] or pairs
+        for name in (*config.evaluate.rewards, ""):
+            comparisons.append(comparison_of(_stage(plan, name), plan.artifacts, seen, name))
+            opinions.append(_opinion(plan, comparisons[-1]))
+    second = tuple(opinions[:-1])
+    if second and second[0].is_binary:
+        assert plan.method is not None
+        rows = answered_rows(_stage(plan, second[0].name), plan.artifacts)
+        checked = checked_gains(config, rows, plan.method.reward_needs.guards)
+    broken = broken_limits(config.limits, pairs, drift, [build("reward", each) for each in config.rewards])
     results = {
         name: each["difference"] for name, each in (benchmarks_summary(benchmarks) or {}).items() if each
     }
-    second, checked = tuple(_opinion(plan, name, reward) for name, reward in named), None
-    if second and second[0].is_binary:
-        stage = plan.stages[f"verdict-{second[0].name}"]
-        assert isinstance(stage, EvaluateStage) and plan.method is not None
-        checked = checked_gains(config, answered_rows(stage, plan.artifacts), plan.method.reward_needs.guards)
+    fallen = [name for name, each in results.items() if each["significant"] and each["mean"] < 0]
     return VerdictSection(
-        training=_opinion(plan, "", config.reward) if is_compared and config.reward else None,
+        verdict=UNTRAINED
+        if plan.is_untrained
+        else model_verdict(comparisons[:-1] or comparisons, broken, fallen),
+        training=opinions[-1] if opinions else None,
         second=second,
+        comparison=comparisons[0] if comparisons else None,
         checked=checked,
         drift=drift,
-        limits=limits,
-        broken=broken_limits(limits, pairs if config.evaluate.baseline == "sft" else (), drift, rewards),
-        fallen=tuple(name for name, each in results.items() if each["significant"] and each["mean"] < 0),
+        limits=config.limits,
+        limits_key=config.limits_key,
         candidates=tuple(candidates),
         learning_rate=winner(candidates).learning_rate if candidates else config.train.rates[0],
         scale=winner(candidates).scale if candidates else 1.0,
     )
 
 
-def _opinion(plan: Plan, name: str, reward: KindOptions) -> Opinion:
+def _stage(plan: Plan, name: str) -> EvaluateStage:
     stage = plan.stages[f"verdict-{name}" if name else "evaluate"]
     assert isinstance(stage, EvaluateStage)
+    return stage
+
+
+def _opinion(plan: Plan, comparison: Comparison) -> Opinion:
+    stage = _stage(plan, comparison.name)
     rewards = np.concatenate([row.rewards for pair in answered_rows(stage, plan.artifacts) for row in pair])
+    shown = comparison if comparison.rows else comparison_of(stage, plan.artifacts, ())
     return Opinion(
-        **plan.artifacts[stage.name].manifest().extra["win_rate"],
-        name=name,
-        reward=title_of(reward),
+        **asdict(shown.result),
+        name=comparison.name,
+        reward=title_of(stage.reward),
         is_binary=stage.compared is None and bool(np.isin(rewards, (0, 1)).all()),
+        direction=shown.direction,
     )
 
 
 def verdict_lead(section: VerdictSection, training_gain: str) -> Iterator[str]:
     """The first lines of a report. `training_gain` is the training reward's result in words."""
+    verdict, comparison = section.verdict, section.comparison
     if section.better:
         yield "The trained model is better, and within its limits."
-    elif section.better is not None:
+    elif verdict.outcome != Outcome.UNMEASURED:
         yield f"No better model was found. {_cause(section)}"
-    if section.learning_rate is None:
+    elif section.better is not None:
+        yield f"Whether the trained model is better could not be measured. {_cause(section)}"
+    if section.is_untrained:
         yield "The run's model is a copy of the starting model."
         return
-    if section.better is None and section.broken:
-        yield _broken(section.broken)
+    if verdict.outcome == Outcome.UNMEASURED and verdict.broken:
+        yield _broken(verdict.broken)
+    if comparison and comparison.rows and comparison.num_seen:
+        total = count(comparison.num_seen + len(comparison.rows), "evaluation prompt")
+        yield f"It was trained on {comparison.num_seen:,} of the {total}, which do not count."
     for each in section.second:
         yield f"Second opinion '{each.name}', on {count(each.num_prompts, 'prompt')}: {each.gain}"
     if section.training is None or section.second:
@@ -190,9 +222,15 @@ def verdict_lead(section: VerdictSection, training_gain: str) -> Iterator[str]:
         if section.training is not None and each.direction != section.training.direction:
             said = (_conclusion(opinion) for opinion in (each, section.training))
             yield "They disagree: '{}' finds {}, and the training reward finds {}.".format(each.name, *said)
+    if section.better and comparison and comparison.constant:
+        yield comparison.constant.sentence
     if section.drift is not None:
         yield section.drift.sentence
-    if section.candidates:
+    if section.learning_rate is None:
+        yield "This round added nothing, and kept the model of the round before it."
+    elif unmeasured(section.candidates):
+        yield f"Learning rate {winner(section.candidates).name}. All models tied on the validation prompts."
+    elif section.candidates:
         average = "" if section.scale == 1 else f", with its update scaled by {section.scale:g}"
         chosen = f"Learning rate {rate_text(section.learning_rate)}{average}"
         yield f"{chosen}, chosen from {count(len(section.candidates), 'candidate')} on the validation prompts."
@@ -207,43 +245,55 @@ def _broken(broken: dict[str, str]) -> str:
     return f"The model breaks {' and '.join(broken)}: {'; '.join(broken.values())}."
 
 
-def _limit_advice(broken: dict[str, str], has_searched: bool) -> str:
+def _limit_advice(broken: dict[str, str], section: VerdictSection) -> str:
     advice = ["a higher train.stay_close, such as 1"] if "max_drift" in broken else []
-    advice += [] if has_searched else ["train.learning_rate: auto"]
+    advice += [] if section.candidates else ["train.learning_rate: auto"]
     advice += ["guards or a reward that penalizes this"] if set(broken) - {"max_drift"} else []
-    return f"Try {', or '.join(advice)}. If the task requires this change, relax train.choose.limits."
+    return f"Try {', or '.join(advice)}. If the task requires this change, relax {section.limits_key}."
 
 
 def _cause(section: VerdictSection) -> str:
-    """The likeliest cause, and what to try next."""
-    trained, deciding = section.candidates[1:], section.deciding
-    if section.learning_rate is None:
-        if all(DIVERGED in each.broken for each in trained):
-            return "Training diverged at every rate. Try lower rates, or train.precision: float32."
-        best = max(trained, key=lambda each: each.win_rate or 0)
-        if (best.win_rate or 0) > (section.candidates[0].win_rate or 0):
-            faults, advice = "; ".join(best.broken.values()), _limit_advice(best.broken, True)
-            return f"Every candidate that gained breaks a limit. The best one: {faults}. {advice}"
-        drifts = [each.drift for each in trained if each.drift is not None]
-    else:
-        assert deciding is not None
-        if section.broken:
-            return f"{_broken(section.broken)} {_limit_advice(section.broken, bool(trained))}"
-        if section.fallen:
-            return f"Benchmark {' and '.join(section.fallen)} fell. Try a higher train.stay_close."
-        is_gamed = section.training is not None and section.training.direction > 0
-        if is_gamed and (deciding.win_rate <= 0.5 or any(each.direction < 0 for each in section.second)):
-            return (
-                "The training reward rose and a second opinion did not, which suggests reward hacking. Read the "
-                "responses, then add guards or train with a better reward."
-            )
-        if deciding.win_rate > 0.5:
-            return (
-                f"The gain on {count(deciding.num_prompts, 'prompt')} may be chance. Add evaluation prompts to "
-                "confirm it, or training prompts to enlarge it."
-            )
-        drifts = [section.drift.kl] if section.drift else []
-    search = "" if trained else "train.learning_rate: auto, or "
+    """The verdict's gravest reason, its likeliest cause, and what to try next."""
+    if section.is_untrained:
+        return _cause_in_search(section)
+    verdict, deciding = section.verdict, section.deciding
+    if verdict.broken and verdict.outcome == Outcome.WORSE:
+        return f"{_broken(verdict.broken)} {_limit_advice(verdict.broken, section)}"
+    rule, reason = next(iter(verdict.reasons.items()))
+    worse = f"The trained model is worse. {reason} " if verdict.outcome == Outcome.WORSE else ""
+    if rule in _ADVICE:
+        return f"{worse.strip() or reason} {_ADVICE[rule]}"
+    assert deciding is not None and section.training is not None
+    if section.second and section.training.direction > 0 and (worse or deciding.win_rate <= 0.5):
+        return (
+            f"{worse}The training reward rose and a second opinion did not, which suggests reward hacking. Read the "
+            "responses, then add guards or train with a better reward."
+        )
+    if worse:
+        return f"{worse}Read the responses that lost most, and try a lower learning rate."
+    if deciding.win_rate > 0.5:
+        return (
+            f"The gain on {count(deciding.num_prompts, 'prompt')} may be chance. Add evaluation prompts to "
+            "confirm it, or training prompts to enlarge it."
+        )
+    return _cause_of_no_gain(section, [section.drift.kl] if section.drift else [])
+
+
+def _cause_in_search(section: VerdictSection) -> str:
+    start, *trained = section.candidates
+    if all(DIVERGED in each.broken for each in trained):
+        return "Training diverged at every rate. Try lower rates, or train.precision: float32."
+    best = max(trained, key=lambda each: each.win_rate or 0)
+    if (best.win_rate or 0) <= (start.win_rate or 0):
+        return _cause_of_no_gain(section, [each.drift for each in trained if each.drift is not None])
+    if not best.broken:
+        return f"At the best rate, {best.faults[0]}. Check the reward with `rayflow try-reward`."
+    faults, advice = "; ".join(best.faults), _limit_advice(best.broken, section)
+    return f"Every candidate that gained breaks a limit. The best one: {faults}. {advice}"
+
+
+def _cause_of_no_gain(section: VerdictSection, drifts: list[float]) -> str:
+    search = "" if section.candidates else "train.learning_rate: auto, or "
     if drifts and max(drifts) < NEGLIGIBLE_DRIFT:
         return f"Training hardly changed the model. Try {search}more prompts or epochs."
     return (
@@ -269,7 +319,7 @@ def candidate_figures(section: VerdictSection) -> list[Figure]:
     right = 1.15 * max(limit, *(x for x, _ in points), 0.01)
     frame = Frame((-0.03 * right, right), (min(rates) - 0.04, max(rates) + 0.04), 640, 300)
     marks = [
-        plane.Mark(*point, each.name, "; ".join((each.name, *each.broken.values())))
+        plane.Mark(*point, each.name, "; ".join((each.name, *each.faults)))
         for each, point in zip(shown, points, strict=True)
     ]
     ticks = [
@@ -286,7 +336,7 @@ def candidate_figures(section: VerdictSection) -> list[Figure]:
     body += plane.upright(frame, limit, "max_drift") if limit else ""
     legend = (("after", "within the limits", "●"), ("before", "breaks a limit", "■"))
     for is_broken, style, shape in ((False, "after", "circle"), (True, "before", "square")):
-        own = [mark for mark, each in zip(marks, shown, strict=True) if bool(each.broken) == is_broken]
+        own = [mark for mark, each in zip(marks, shown, strict=True) if bool(each.faults) == is_broken]
         body += plane.marks(frame, own, style, shape)
     body += "".join(
         plane.ring(frame, *p) for p, each in zip(points, shown, strict=True) if each is section.chosen
@@ -305,10 +355,12 @@ def verdict_summary(section: VerdictSection | None) -> dict[str, Any]:
     return {
         "choice": {
             "better": section.better,
+            "verdict": section.verdict.outcome,
+            "reasons": section.verdict.reasons,
             "learning_rate": section.learning_rate,
             "scale": section.scale,
             "cause": _cause(section) if section.better is False else None,
-            "broken": section.broken,
+            "broken": section.verdict.broken,
             "candidates": [asdict(each) for each in section.candidates],
         },
         "second_opinions": {

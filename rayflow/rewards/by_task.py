@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import numpy as np
@@ -124,3 +124,22 @@ class ByTaskReward:
     def score(self, prompt: Prompt, responses: Sequence[str], cut: np.ndarray | None = None) -> np.ndarray:
         """Rewards of one prompt's candidates: [n] float64."""
         return self.explain(prompt, responses, cut).rewards
+
+
+def scorers_of(reward: Any, prompt: Prompt) -> Iterator[Any]:
+    """A reward, and those of its members that score this prompt, at any depth."""
+    yield reward
+    members = reward_needs(reward).members
+    if isinstance(reward, ByTaskReward):
+        try:
+            members = [reward.reward_of(prompt)]
+        except RewardError:
+            return
+    for member in members:
+        yield from scorers_of(member, prompt)
+
+
+def is_verified(reward: Any, prompt: Prompt) -> bool:
+    """Whether this prompt's rewards are a verifier's, for which 0 means wrong."""
+    own = (part for part in scorers_of(reward, prompt) if not isinstance(part, ByTaskReward))
+    return reward_needs(next(own, None)).verifier

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from rayflow.core.options import build
+from rayflow.evaluation.verdict import Rule
 from rayflow.losses.base import needs
 from rayflow.training.options import TrainOptions
 
@@ -33,6 +34,7 @@ class Candidate:
         reward: its mean.
         drift: see `Drift.kl`; None where it was not measured.
         broken: a sentence for each limit that it breaks, by the limit's name.
+        reasons: those of its verdict (see `ModelVerdict`).
         training_seconds, validation_seconds: what it added to the run.
     """
 
@@ -44,8 +46,15 @@ class Candidate:
     reward: float | None = None
     drift: float | None = None
     broken: dict[str, str] = field(default_factory=dict)
+    reasons: dict[str, str] = field(default_factory=dict)
     training_seconds: float = 0.0
     validation_seconds: float = 0.0
+
+    @property
+    def faults(self) -> list[str]:
+        """Why it cannot win, whatever its win rate. A gain need not be significant on the validation prompts."""
+        mean = self.reasons.get(Rule.LOWER_MEAN)
+        return [*self.broken.values(), *([mean[0].lower() + mean[1:-1]] if mean else [])]
 
     @property
     def name(self) -> str:
@@ -78,12 +87,21 @@ def planned_models(options: TrainOptions) -> tuple[int, int]:
 
 def winner(candidates: Sequence[Candidate]) -> Candidate:
     """The best candidate within the limits. The first one is the starting model, which wins unless it is beaten."""
+    if flat := unmeasured(candidates):
+        return next((each for each in flat if not each.broken), flat[0])
     start, best = candidates[0], _best_trained(candidates)
     return best if best is not None and (best.win_rate or 0) > (start.win_rate or 0) else start
 
 
+def unmeasured(candidates: Sequence[Candidate]) -> list[Candidate]:
+    """The trained candidates, if the reward has told none from the baseline. They may be far better all the same."""
+    trained = [each for each in candidates[1:] if DIVERGED not in each.broken]
+    is_flat = trained and candidates[0].win_rate == 0.5 and all(Rule.FLAT in each.reasons for each in trained)
+    return trained if is_flat else []
+
+
 def _best_trained(candidates: Sequence[Candidate]) -> Candidate | None:
-    eligible = (each for each in candidates[1:] if not each.broken)
+    eligible = (each for each in candidates[1:] if not each.faults)
     return max(eligible, key=lambda each: (each.win_rate, -(each.drift or 0)), default=None)
 
 
@@ -96,9 +114,13 @@ def next_point(candidates: Sequence[Candidate], options: TrainOptions, guess: fl
     trained = {each.learning_rate: each for each in candidates if each.learning_rate and each.scale == 1}
     if options.learning_rate != "auto":
         rate = next((each for each in options.rates if each not in trained), None)
+    elif unmeasured(candidates) and (last.drift or 0) >= NEGLIGIBLE_DRIFT:
+        rate = None  # the model has moved, and the reward does not show it
     else:
         rate = _next_rate(trained, _best_trained(candidates)) if trained else guess
-    return _average(best, candidates, options) if rate is None else (rate, 1.0)
+    if rate is not None:
+        return rate, 1.0
+    return None if unmeasured(candidates) else _average(best, candidates, options)
 
 
 def _average(candidate: Candidate, candidates: Sequence[Candidate], options: TrainOptions) -> Point | None:

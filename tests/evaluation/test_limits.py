@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -29,13 +30,16 @@ def sentence(i: int) -> str:
     return f"town{i} " + " ".join(f"word{i}x{j}" for j in range(11))
 
 
-def broken(after, num_prompts: int = 12, drift=LEVEL, reward=None, **limits) -> dict[str, str]:
+def broken(
+    after, num_prompts: int = 12, drift=LEVEL, reward=None, columns=lambda i: {}, **limits
+) -> dict[str, str]:
     def row(i: int, text: str) -> Responses:
         return Responses(
             prompt_id=str(i),
             prompt=f"Describe town{i} in a few words",
             messages=(),
             target=None,
+            metadata=json.dumps(columns(i)),
             responses=(text,),
         )
 
@@ -68,9 +72,57 @@ def test_an_echo_of_the_instruction_breaks_a_lower_limit_than_another_phrase() -
 def test_one_word_is_a_collapse_unless_a_gold_answer_decides() -> None:
     assert set(broken(lambda i: "billing")) == {"min_length_ratio", "max_fault_rise"}
     assert broken(lambda i: ["billing", "shipping"][i % 2], reward="exact") == {}
-    assert broken(lambda i: "Billing.", reward="exact") == {
-        "max_fault_rise": '100% of responses are "billing"'
+    assert broken(lambda i: "{}", reward={"kind": "json_schema"}) == {
+        "max_fault_rise": '100% of responses are "{}"'
     }
+
+
+OWN = {"kind": "rule", "function": "tests.pipeline.conftest:even"}
+
+
+@pytest.mark.parametrize(
+    "label",
+    [
+        lambda i: str(i % 2 * 2 - 1),
+        lambda i: "ok" if i else "fraud",
+        lambda i: f"it goes to the desk {i % 3}",
+    ],
+)
+@pytest.mark.parametrize("reward", [OWN, "exact"])
+def test_what_is_usual_in_the_gold_answers_is_no_collapse(label, reward) -> None:
+    assert broken(label, 30, reward=reward, columns=lambda i: {"answer": label(i)}) == {}
+
+
+def test_gold_answers_excuse_only_what_they_do_themselves() -> None:
+    def columns(i):
+        return {"answer": "ab"[i % 2]}
+
+    assert "repetitive" in broken(lambda i: f"{i} " * 12, reward=OWN, columns=columns)["max_fault_rise"]
+    assert '"a."' in broken(lambda i: "a.", reward=OWN, columns=columns)["max_fault_rise"]
+
+
+@pytest.mark.parametrize("num_chats", [5, 45])
+def test_each_task_has_the_limits_of_its_own_reward(num_chats) -> None:
+    reward = {"kind": "by_task", "column": "task", "tasks": {"chat": OWN | {"guards": {}}, "sums": "exact"}}
+
+    def found(chat):
+        return broken(
+            lambda i: chat(i) if i < num_chats else str(i),
+            50,
+            reward=reward,
+            columns=lambda i: {"task": "chat"} if i < num_chats else {"task": "sums", "answer": i},
+        )
+
+    assert found(sentence) == {}
+    assert "100% of responses are repetitive" in found(lambda i: "great " * 12)["max_fault_rise"]
+
+
+def test_a_phrase_of_a_script_without_spaces_has_four_real_words() -> None:
+    def ending(phrase):
+        return lambda i: f"town{i} " + "".join(chr(0x4E00 + 20 * i + j) for j in range(12)) + phrase
+
+    assert broken(ending("不好意思")) == {}
+    assert list(broken(ending("不好意思我们无法回答"))) == ["max_phrase_rise"]
 
 
 def test_a_guard_must_rise_beyond_sampling_noise() -> None:

@@ -118,6 +118,8 @@ def simulate(name, config, monkeypatch):
 def test_every_stage_starts_with_room(path, resident, tiny_model, tmp_path, monkeypatch):
     for name in ("reward", "second"):
         scorer = transformers.AutoModelForSequenceClassification.from_pretrained(tiny_model, num_labels=1)
+        if name == "second":  # all models tie, so a trained one is kept and evaluated
+            scorer.score.weight.data.zero_()
         for part in (scorer, transformers.AutoTokenizer.from_pretrained(tiny_model)):
             part.save_pretrained(tmp_path / name)
     settings = {
@@ -129,9 +131,10 @@ def test_every_stage_starts_with_room(path, resident, tiny_model, tmp_path, monk
         "evaluate.drift.max_tokens": 2,
         "sample.engine": {"kind": f"{__name__}:Engine"},
         "sample.max_tokens": 16,
-        # The last training diverges, and an engine starts next.
+        # An engine starts after a drift pass, for the first model's average, and after a training that diverges.
         "train.learning_rate": [1e-3, 1e30],
-        "train.choose.scales": [0.5],
+        "train.choose.scales": [1e-4],
+        "train.choose.limits.max_drift": 1e-6,
         "train.batch_size": 1,
         "reference.precision": "bfloat16",
         "compute.runner": "local",
@@ -154,5 +157,5 @@ def test_every_stage_starts_with_room(path, resident, tiny_model, tmp_path, monk
         monkeypatch.undo()
         gc.unfreeze()
     candidates = summary["choice"]["candidates"]
-    assert candidates[1]["drift"] is not None and any("diverged" in each["broken"] for each in candidates)
+    assert candidates[2]["scale"] < 1 and "diverged" in candidates[3]["broken"] and summary["evaluation"]
     assert device.starts >= 3 and (device.reserved, device.engines) == (0, set())

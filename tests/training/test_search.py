@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 
 import pytest
 from pydantic import ValidationError
 
+from rayflow.evaluation.verdict import Rule
 from rayflow.training.options import TrainOptions
 from rayflow.training.search import DIVERGED, Candidate, first_rate, next_point, rate_text, winner
 
@@ -70,6 +72,20 @@ def test_a_lower_rate_is_tried_unless_a_higher_one_is_clearly_better(high, then)
         Candidate(learning_rate=rate, win_rate=wins, high=high, drift=0.01) for rate, wins in rates.items()
     ]
     assert next_point([START, *tried], TrainOptions(learning_rate="auto"), 1e-5) == then
+
+
+def test_where_the_reward_is_blind_the_search_ends_and_keeps_a_trained_model() -> None:
+    auto = TrainOptions(learning_rate="auto")
+    flat = Candidate(learning_rate=1e-5, win_rate=0.5, drift=0.03, reasons={Rule.FLAT: "All are 0."})
+    assert next_point([START, flat], auto, 1e-5) is None and winner([START, flat]) is flat
+    assert next_point([START, replace(flat, drift=1e-4)], auto, 1e-5) == (2e-5, 1.0)
+    assert winner([START, flat, Candidate(learning_rate=2e-5, win_rate=0.4)]) is START
+
+
+def test_a_candidate_that_wins_often_with_a_lower_mean_is_not_chosen() -> None:
+    risky = Candidate(learning_rate=2e-5, win_rate=0.75, reasons={Rule.LOWER_MEAN: "It fell."})
+    steady = Candidate(learning_rate=1e-5, win_rate=0.55, reasons={Rule.NO_GAIN: "It may be chance."})
+    assert winner([START, steady, risky]) is steady
 
 
 def test_after_a_divergence_the_rate_is_lowered_and_nothing_is_averaged() -> None:

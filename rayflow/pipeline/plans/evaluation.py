@@ -218,6 +218,7 @@ def _judged(
         baseline=(PROMPTS, baseline.answer, *scores[1]),
         options=config.interval,
         seed=config.seed,
+        reward=reward,
         compared=compared,
     )
     return steps, verdict

@@ -267,6 +267,7 @@ def _verdict(
         baseline=baseline,
         options=config.evaluate,
         seed=config.seed,
+        reward=reward,
         compared=compared,
     )
     if compared is None:

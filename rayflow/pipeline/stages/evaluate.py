@@ -20,6 +20,7 @@ from rayflow.evaluation.win_rate import comparable, compare_all, compared_verdic
 from rayflow.pipeline.stages.base import ShardStage, StageContext, WholeStage, read_rows, row_failure
 from rayflow.pipeline.stages.rubric import CriterionWeights, on_same_criteria
 from rayflow.rewards.base import PairwiseReward, close_reward
+from rayflow.rewards.by_task import is_verified
 from rayflow.runtime.activity import counted_call
 from rayflow.storage.artifact import Artifact
 
@@ -39,6 +40,7 @@ class EvaluateStage(WholeStage):
     baseline: tuple[str, ...]
     options: EvaluationOptions
     seed: int
+    reward: KindOptions
     compared: str | None = None
 
     def __post_init__(self) -> None:
@@ -57,7 +59,7 @@ class EvaluateStage(WholeStage):
         artifact.begin(context.identity, num_shards=context.artifacts[self.policy[-1]].num_shards)
         found: list[Verdict] = []
         for index in range(artifact.num_shards):
-            shard = self._verdicts(context.artifacts, index)
+            shard = self.verdicts(context.artifacts, index)
             if not artifact.shards.has(index):
                 artifact.shards.write(index, to_table(shard, Verdict))
             found += shard
@@ -69,7 +71,8 @@ class EvaluateStage(WholeStage):
         )
         return {"win_rate": asdict(result)}
 
-    def _verdicts(self, artifacts: dict[str, Artifact], index: int) -> list[Verdict]:
+    def verdicts(self, artifacts: dict[str, Artifact], index: int) -> list[Verdict]:
+        """Those of one shard, from the stored rewards or comparisons."""
         from rayflow.evaluation.win_rate import verdicts
 
         if self.compared is not None:
@@ -83,7 +86,8 @@ class EvaluateStage(WholeStage):
         baseline = [artifacts[name] for name in self.baseline]
         if self.compared is None:
             scored = paired(policy, baseline, index, view(Answered, CriterionWeights))
-            sides = (_on_one_scale(*pair) for pair in scored if on_same_criteria(*pair))
+            reward = build("reward", self.reward)
+            sides = (_on_one_scale(*pair, reward) for pair in scored if on_same_criteria(*pair))
             return [pair for pair in sides if pair is not None]
         rows = read_rows([artifacts[self.compared]], index, ComparedVerdict)
         judged = {row.prompt_id: row for row in rows}
@@ -97,9 +101,10 @@ class EvaluateStage(WholeStage):
         ]
 
 
-def _on_one_scale(policy: Answered, baseline: Answered) -> tuple[Answered, Answered] | None:
+def _on_one_scale(policy: Answered, baseline: Answered, reward: Any) -> tuple[Answered, Answered] | None:
     """See `comparable`."""
-    rewards = comparable((policy.rewards, baseline.rewards), (policy.unfinished, baseline.unfinished))
+    unfinished = policy.unfinished, baseline.unfinished
+    rewards = comparable((policy.rewards, baseline.rewards), unfinished, is_verified(reward, policy))
     return rewards and (replace(policy, rewards=rewards[0]), replace(baseline, rewards=rewards[1]))
 
 

@@ -21,7 +21,9 @@ from rayflow.core.options import KindOptions, build
 from rayflow.core.rows import Row
 from rayflow.errors import DivergedError
 from rayflow.evaluation.limits import broken_limits
+from rayflow.evaluation.verdict import Comparison, Rule, model_verdict
 from rayflow.models.resolve import CHECKSUMS, fetched
+from rayflow.pipeline.comparison import comparison_of, seen_prompts
 from rayflow.pipeline.stages.base import StageContext, Step, read_rows
 from rayflow.pipeline.stages.drift import drift_of
 from rayflow.pipeline.stages.evaluate import EvaluateStage
@@ -31,7 +33,7 @@ from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.files import read_json, replacing, write_json
 from rayflow.storage.paths import Place, delete, move
 from rayflow.training.memory import model_size
-from rayflow.training.search import DIVERGED, Candidate, first_rate, next_point, rate_text, winner
+from rayflow.training.search import DIVERGED, Candidate, first_rate, next_point, rate_text, unmeasured, winner
 
 if TYPE_CHECKING:
     from rayflow.losses.base import Needs
@@ -93,7 +95,7 @@ class SearchStage(TrainStage):
             if not candidates:
                 candidates.append(self._start(context))
             elif point := next_point(candidates, options, guess):
-                self._delete_losers(folder, candidates, point[0])
+                self._delete_losers(folder, candidates, winner(candidates), point[0])
                 rate, scale = point
                 if scale < 1 and (reason := self._why_not_averaged(folder, rate)):
                     context.console.print(f"[yellow]No averages are tried:[/] {verbatim(reason)}.")
@@ -108,6 +110,11 @@ class SearchStage(TrainStage):
             write_json(state, {"candidates": [asdict(each) for each in candidates]})
             if len(candidates) > 1:
                 context.console.print(verbatim(_line(candidates[-1])), soft_wrap=True, highlight=False)
+            if unmeasured(candidates) == candidates[-1:]:
+                told = f"{candidates[-1].reasons[Rule.FLAT]} A trained model will be kept."
+                context.console.print(
+                    f"[yellow]The reward cannot tell the models apart.[/] {told}", soft_wrap=True
+                )
         return sizes | self._keep(folder, candidates) | {"candidates": [asdict(each) for each in candidates]}
 
     def _start(self, context: StageContext) -> Candidate:
@@ -151,25 +158,43 @@ class SearchStage(TrainStage):
         choose, steps, begin = self.options.choose, self.measuring(model), time.monotonic()
         artifacts, verdict = context.run_steps(steps, folder), steps[-1][0]
         assert isinstance(verdict, EvaluateStage) and choose is not None and choose.limits is not None
-        result, drift = artifacts[verdict.name].manifest().extra["win_rate"], drift_of(artifacts)
-        rewards = [build("reward", each) for each in self.rewards]
+        rewards, drift = [build("reward", each) for each in self.rewards], drift_of(artifacts)
+        comparison = self._comparison(context, verdict, artifacts)
+        decided = model_verdict(
+            [comparison], broken_limits(choose.limits, answered_rows(verdict, artifacts), drift, rewards)
+        )
+        result = comparison.result
+        # The model's own failures are losses.
+        answered = result.num_prompts / (result.num_prompts + comparison.num_failed)
         return replace(
             candidate,
-            **{name: result[name] for name in ("win_rate", "low", "high")},
-            reward=result["policy_reward"],
+            **{name: getattr(result, name) * answered for name in ("win_rate", "low", "high")},
+            reward=result.policy_reward,
             drift=drift.kl if drift else None,
-            broken=broken_limits(choose.limits, answered_rows(verdict, artifacts), drift, rewards),
+            broken=decided.broken,
+            reasons=decided.reasons,
             validation_seconds=time.monotonic() - begin,
         )
+
+    def _comparison(
+        self, context: StageContext, stage: EvaluateStage, artifacts: dict[str, Artifact]
+    ) -> Comparison:
+        """On the unseen validation prompts, or on all where there are none."""
+        if self.set_aside is None:
+            seen = seen_prompts(artifacts[stage.policy[0]], [context.artifacts["prompts"]])
+            if (comparison := comparison_of(stage, artifacts, seen)).rows:
+                return comparison
+        return comparison_of(stage, artifacts, ())
 
     def _why_not_averaged(self, folder: Place, rate: float) -> str:
         from rayflow.training.averaging import why_not_averaged
 
         return why_not_averaged(self.model, _model(folder, rate, 1.0))
 
-    def _delete_losers(self, folder: Place, candidates: Sequence[Candidate], next_rate: float | None) -> None:
-        """Keep the winner so far, and the trained models that may still be averaged."""
-        best = winner(candidates)
+    def _delete_losers(
+        self, folder: Place, candidates: Sequence[Candidate], best: Candidate, next_rate: float | None
+    ) -> None:
+        """Keep `best`, and the trained models that may still be averaged."""
         for each in candidates[1:]:
             assert each.learning_rate is not None
             delete(_training(folder, each.learning_rate) / "checkpoints")
@@ -188,7 +213,7 @@ class SearchStage(TrainStage):
                 write_start(self.model, target)
             else:
                 move(_model(folder, best.learning_rate, best.scale), target, last=(CHECKSUMS,))
-        self._delete_losers(folder, [candidates[0], *(replace(c, win_rate=0) for c in candidates[1:])], None)
+        self._delete_losers(folder, candidates, candidates[0], None)
         if best.learning_rate is None:
             return {"num_steps": 0, "last": {}}
         training = _training(folder, best.learning_rate)
@@ -216,5 +241,5 @@ def _line(candidate: Candidate) -> str:
     parts = [] if candidate.win_rate is None else [f"validation win rate {percent(candidate.win_rate)}"]
     parts += [] if candidate.drift is None else [f"drift {candidate.drift:.3f}"]
     parts.append(duration(candidate.training_seconds + candidate.validation_seconds))
-    faults = f"; not eligible: {'; '.join(candidate.broken.values())}" if candidate.broken else ""
+    faults = f"; not eligible: {'; '.join(candidate.faults)}" if candidate.faults else ""
     return f"  rate {candidate.name:<15} {', '.join(parts)}{faults}"

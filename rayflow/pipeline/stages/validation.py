@@ -28,6 +28,7 @@ from rayflow.models.device_map import num_gpus_for
 from rayflow.models.kv_cache import kv_cache
 from rayflow.pipeline.stages.base import read_rows, row_failure
 from rayflow.rewards.base import close_reward, reads_reasoning, reward_needs, scores_of
+from rayflow.rewards.by_task import is_verified
 from rayflow.rewards.functions.sampled import sampled_texts
 from rayflow.rewards.rule import rules_in
 from rayflow.runtime.activity import count_row
@@ -153,7 +154,7 @@ def _win_share(reward: Any, row: Any, made: SampledResponses | DataError) -> flo
     if not unfinished.all() or reads_reasoning(reward):
         texts = sampled_texts(made.responses, made.thoughts, made.token_ids)
         scores = scores_of(reward, row, texts if any(rules_in(reward)) else made.responses, cut, unfinished)
-    rewards = comparable((scores, row.rewards), (unfinished, row.unfinished))
+    rewards = comparable((scores, row.rewards), (unfinished, row.unfinished), is_verified(reward, row))
     if rewards is None:
         raise RewardError("all responses of the policy and the baseline ended inside the reasoning trace")
     return compare(*rewards)[0]

@@ -1,17 +1,18 @@
-"""Whether a night's model may replace the one in service, by its training run's evaluation; and the stored verdicts."""
+"""Whether a night's model may replace the one in service, by its run's verdict and the user's bars; stored."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, replace
-from typing import Any
+from typing import Any, Literal
 
 from rayflow.config import RunConfig
 from rayflow.config.refresh import PromoteOptions
-from rayflow.core.formatting import count, percent
+from rayflow.core.formatting import percent
 from rayflow.core.options import build
 from rayflow.evaluation.collapse import MAX_PROMPTS
 from rayflow.evaluation.limits import guard_rates, reward_parts
+from rayflow.evaluation.verdict import Outcome, Rule
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.history import BenchmarkChange, ModelResult
@@ -70,23 +71,23 @@ def judge_model(run: RunConfig, version: int, path: str, options: PromoteOptions
     # The first second opinion takes the training reward's place in every check of the win rate.
     evaluation = (summary.get("evaluation") or {}) | next(iter(opinions.values()), {})
     benchmarks = {name: each for name, each in (summary.get("benchmarks") or {}).items() if each}
+    choice = summary["choice"]
+    status: Literal["worse", "trained", "held_back", "promoted"]
     if options is None:
-        reasons = tuple(_clear_losses(evaluation, benchmarks))
-    elif missing := tuple(_missing_results(run, evaluation, benchmarks)):
-        reasons = missing
+        is_reported = choice["verdict"] == Outcome.WORSE or Rule.UNTRAINED in choice["reasons"]
+        reasons = tuple(_objections(choice).values()) if is_reported else ()
+        status = "worse" if reasons else "trained"
     else:
-        reasons = (
-            *failed_checks(options, evaluation, benchmarks, summary.get("collapse")),
-            *_risen_guards(run, options.max_guard_rise),
-        )
-    reasons += tuple(_choice_faults(run, summary.get("choice") or {}, opinions))
+        reasons = tuple(standing_objections(choice, options, run.limits_key))
+        if evaluation:
+            reasons += (
+                *failed_bars(options, evaluation, benchmarks),
+                *_risen_guards(run, options.max_guard_rise),
+            )
+        status = "held_back" if reasons else "promoted"
     return ModelResult(
         version=version,
-        status=("worse" if reasons else "trained")
-        if options is None
-        else "held_back"
-        if reasons
-        else "promoted",
+        status=status,
         path=path,
         baseline=run.evaluate.baseline_model or run.model,
         win_rate=evaluation.get("win_rate"),
@@ -100,72 +101,55 @@ def judge_model(run: RunConfig, version: int, path: str, options: PromoteOptions
     )
 
 
-def _choice_faults(run: RunConfig, choice: dict[str, Any], opinions: dict[str, Any]) -> Iterator[str]:
-    """What the further second opinions and the limits of a search say against the model."""
-    for name, each in list(opinions.items())[1:]:
-        if each["excludes_half"] and each["win_rate"] < 0.5:
-            yield f"By the second opinion '{name}' the new model wins only {_win_rate(each)}."
-    if run.train.searches and choice and choice["learning_rate"] is None:
-        yield f"No better model was found. {choice['cause']}"
-    elif run.train.searches:
-        yield from (
-            f"The new model breaks {name}: {text}." for name, text in choice.get("broken", {}).items()
-        )
+def _objections(choice: dict[str, Any]) -> dict[str, str]:
+    """A sentence for each rule and limit by which the run's verdict is not "better"."""
+    if Rule.UNTRAINED in choice["reasons"]:
+        return {Rule.UNTRAINED: f"No better model was found. {choice['cause']}"}
+    broken = {name: f"The new model breaks {name}: {text}." for name, text in choice["broken"].items()}
+    return choice["reasons"] | broken
 
 
-def _missing_results(
-    run: RunConfig, evaluation: dict[str, Any], benchmarks: dict[str, dict[str, Any]]
+def standing_objections(choice: dict[str, Any], options: PromoteOptions, limits_key: str) -> Iterator[str]:
+    """Those that no setting of `refresh.promote` lifts, each with the setting that would."""
+    tolerant = options.min_win_rate < 0.5, "set refresh.promote.min_win_rate below 0.5"
+    unchecked = options.min_win_rate == 0, "set refresh.promote.min_win_rate to 0"
+    overrides: dict[str, tuple[bool, str]] = {
+        **dict.fromkeys((Rule.NO_GAIN, Rule.LOSS, Rule.LOWER_MEAN, Rule.FLAT), tolerant),
+        **dict.fromkeys((Rule.MEAN_LOSS, Rule.FAILURES, Rule.CONSTANT, Rule.SEEN), unchecked),
+        Rule.OPINION_LOSS: (False, "remove that reward from evaluate.rewards"),
+        Rule.BENCHMARK_LOSS: (options.max_benchmark_drop != "auto", "set refresh.promote.max_benchmark_drop"),
+    }
+    lifted = {"max_drift": False, "max_guard_rise": options.max_guard_rise != "auto"}
+    for name in choice["broken"]:
+        overrides[name] = lifted.get(name, not options.check_collapse), f"relax {limits_key}.{name}"
+    for name, text in _objections(choice).items():
+        is_lifted, setting = overrides.get(name, (False, ""))
+        if not is_lifted:
+            yield f"{text} To allow that, {setting}." if setting else text
+
+
+def failed_bars(
+    options: PromoteOptions, evaluation: dict[str, Any], benchmarks: dict[str, dict[str, Any]]
 ) -> Iterator[str]:
-    """A bar that was not measured is not cleared. A summary has null for NaN, and for an unfinished stage."""
-    if evaluation.get("low") is None:
-        yield "The new model has no win rate against the model in service."
-    for benchmark in run.evaluate.benchmarks:
-        if benchmark.name not in benchmarks:
-            yield f"Benchmark {benchmark.name} has no result for the new model."
-
-
-def failed_checks(
-    options: PromoteOptions,
-    evaluation: dict[str, Any],
-    benchmarks: dict[str, dict[str, Any]],
-    collapse: dict[str, Any] | None,
-) -> Iterator[str]:
-    """A sentence for every bar that is not cleared. The arguments are these sections of a run's `summary.json`."""
-    wins = f"The new model wins {_win_rate(evaluation)} against the model in service"
-    if not evaluation["low"] > options.min_win_rate:
+    """A sentence for each number in `refresh.promote` that is missed, by these sections of `summary.json`."""
+    if options.min_win_rate not in (0, 0.5) and not evaluation["low"] > options.min_win_rate:
+        wins = f"The new model wins {_win_rate(evaluation)} against the model in service"
         yield f"{wins}; the interval's lower bound must be above {percent(options.min_win_rate)}."
-    elif evaluation["low"] > 0.5 and options.min_win_rate >= 0.5 and not evaluation["excludes_half"]:
-        yield (
-            f"{wins}, but too few of the {count(evaluation['num_prompts'], 'held-out prompt')} distinguish the "
-            "two models for that interval to be reliable. Give prompts.evaluation more prompts."
-        )
     limit = options.max_benchmark_drop
     for name, result in benchmarks.items():
-        if limit is not None and -result["difference"]["mean"] > limit + _ROUNDING:
+        if isinstance(limit, float) and -result["difference"]["mean"] > limit + _ROUNDING:
             yield f"{_fall(name, result)}; it may fall by {100 * limit:.1f} points at most."
     change, limit = evaluation["length_change"], options.max_length_change
     if limit is not None and change is not None and abs(change) > limit:
         way = "longer" if change > 0 else "shorter"
         yield f"The responses became {percent(abs(change))} {way}; at most {percent(limit)} is allowed."
-    if options.check_collapse and collapse and collapse["signs"]:
-        yield f"The new model shows signs of collapse: {'; '.join(collapse['signs'])}."
 
 
-def _clear_losses(evaluation: dict[str, Any], benchmarks: dict[str, dict[str, Any]]) -> Iterator[str]:
-    # A good model may still lose against the prompts' targets.
-    is_model = evaluation and evaluation["baseline"] != "targets"
-    if is_model and evaluation["excludes_half"] and evaluation["win_rate"] < 0.5:
-        yield f"The new model wins only {_win_rate(evaluation)} against its baseline."
-    for name, result in benchmarks.items():
-        if result["difference"]["significant"] and result["difference"]["mean"] < 0:
-            yield f"{_fall(name, result)}."
-
-
-def _risen_guards(run: RunConfig, limit: float | None) -> Iterator[str]:
+def _risen_guards(run: RunConfig, limit: float | str | None) -> Iterator[str]:
     """Counted from the responses: a stored reason names a guard only where the verifier had no complaint."""
-    parts = reward_parts(build("reward", run.reward)) if limit is not None and run.reward else ()
+    parts = reward_parts(build("reward", run.reward)) if run.reward else ()
     guarded = [needs for needs in map(reward_needs, parts) if needs.guards is not None]
-    if limit is None or not guarded:
+    if not isinstance(limit, float) or not guarded:
         return
     pairs = answered(build_run_plan(run))
     pairs = pairs[:: -(-len(pairs) // MAX_PROMPTS)]

@@ -64,6 +64,8 @@ class Verifier(ABC, Generic[Gold]):
     explains = True
     reads_cut = True
     models: tuple[str, ...] = ()
+    is_light = False
+    """Whether it scores quickly and without `setup`, so that a report can call it."""
 
     def __init__(self, options: Any) -> None:
         self.options = options

@@ -43,6 +43,8 @@ class ExactVerifier(Verifier[frozenset[str]]):
         ignore_punctuation: bool = False
         list_in_text: Annotated[Literal["alternatives", "literal"] | None, Earlier(absent=None)] = None
 
+    is_light = True
+
     def __init__(self, options: Config) -> None:
         super().__init__(options)
         self.columns = declared_columns(options.column, GOLD_COLUMNS)

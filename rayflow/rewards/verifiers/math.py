@@ -171,7 +171,7 @@ class MathVerifier(Verifier[MathGold]):
 
     def gold_response(self, prompt: Prompt) -> str:
         """The gold answer as a response."""
-        return f"\\boxed{{{self.gold(prompt).text}}}"
+        return f"\\boxed{{{self._gold_answer(prompt)[1]}}}"
 
     def verify(self, gold: MathGold, responses: Sequence[str]) -> list[Verdict]:
         """One verdict for each response. Responses with the same final answer share one comparison."""

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from itertools import chain
 from pathlib import Path
 from typing import Any, Literal
@@ -15,10 +16,11 @@ from rayflow.config.job_kinds import kind_of
 from rayflow.config.reward import RewardConfig
 from rayflow.core.options import KindOptions
 from rayflow.errors import ArtifactError, ConfigError
+from rayflow.evaluation.verdict import Outcome
 from rayflow.models.resolve import ADAPTER, CHECKSUMS, base_of, damaged_files, file_of, is_hub_id
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_any, open_plan
-from rayflow.pipeline.run_dir import last_round, run_name, stored_config
+from rayflow.pipeline.run_dir import best_round, last_round, run_name, stored_choice, stored_config
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import pair_schema, trl_rows
 from rayflow.refresh.commands import chosen_version
@@ -64,6 +66,7 @@ class Contents:
     header: dict[str, Any]
     text: str
     usage: str
+    warnings: tuple[str, ...] = ()
 
     def card(self, repo: str) -> str:
         """README.md of the repository `repo`."""
@@ -87,7 +90,19 @@ def contents_of(folder: Place, wishes: Wishes, scratch: Path) -> Contents:
         raise ConfigError(f"--version: {folder} is not a preference table; only tables have versions.")
     if wishes.preferences:
         return _pairs(open_plan(last_round(folder)), wishes, scratch)
-    return _model(open_any(last_round(folder)), wishes, scratch)
+    best = best_round(folder)
+    contents = _model(open_any(best), wishes, scratch)
+    return replace(contents, warnings=tuple(_verdict_warnings(best, last_round(folder))))
+
+
+def _verdict_warnings(run: Place, last: Place) -> Iterator[str]:
+    if run != last:
+        yield f"This is {run.name}, the last round with a better model. For the final one, name {last}."
+    choice = stored_choice(run)
+    if choice.get("better") is False or choice.get("verdict") == Outcome.WORSE:
+        broken = (f"It breaks {name}: {text}." for name, text in choice["broken"].items())
+        reasons = " ".join([*choice["reasons"].values(), *broken])
+        yield f"The run did not find this model better. Its verdict: {choice['verdict']}. {reasons}"
 
 
 def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:

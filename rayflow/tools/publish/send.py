@@ -53,6 +53,8 @@ def publish(
         size = memory(sum(path.stat().st_size for path in contents.files.values()))
         told = f"{count(len(contents.files), 'file')} ({size}) and a card"
         console.print(f"{told} -> {'public' if public else 'private'} {contents.kind} {verbatim(repo)}")
+        for warning in contents.warnings:
+            console.print(f"[yellow]Warning:[/] {verbatim(warning)}", soft_wrap=True, highlight=False)
         if not contents.header.get("license"):
             console.print("[yellow]The card names no licence:[/] give one with --license.")
         if dry_run:

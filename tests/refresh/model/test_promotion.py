@@ -25,9 +25,10 @@ from rayflow.config.refresh import GateOptions, PromoteOptions, RefreshConfig, R
 from rayflow.core.rows import Responses
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.evaluation.limits import guard_rates
+from rayflow.evaluation.verdict import model_verdict
 from rayflow.refresh import history, night
 from rayflow.refresh.model.deploy import DeployError
-from rayflow.refresh.model.gate import failed_checks, judge_model
+from rayflow.refresh.model.gate import failed_bars, judge_model, standing_objections
 from rayflow.refresh.model.serving import model_in_service, read_pointer
 from rayflow.refresh.model.training import Training, train_config
 from rayflow.refresh.operations import deploy_model, promote_model, rollback_model, rollback_table
@@ -35,6 +36,7 @@ from rayflow.rewards.base import RewardNeeds
 from rayflow.rewards.guards import Guards
 from rayflow.storage.files import write_json
 from rayflow.storage.paths import Place
+from tests.evaluation.test_verdict import as_choice, comparison
 from tests.readme import GUIDES, ROOT, block
 from tests.refresh.conftest import DAYS
 from tests.refresh.test_recovery import KIND_WORDS, Daily
@@ -44,6 +46,11 @@ def evaluation(win_rate: float, width: float = 0.1, **more: Any) -> dict[str, An
     ends = {"low": win_rate - width, "high": win_rate + width, "excludes_half": abs(win_rate - 0.5) > width}
     rest = {"confidence": 0.95, "num_prompts": 50, "length_change": 0.0, "baseline": "SFT model"}
     return {"win_rate": win_rate, **ends, **rest, **more}
+
+
+def choice(win_rate: float, broken: dict | None = None, fallen: tuple = ()) -> dict[str, Any]:
+    wins = [float(i < round(100 * win_rate)) for i in range(100)]
+    return as_choice(model_verdict([comparison(wins, [0.5] * 100)], broken or {}, fallen))
 
 
 def write_model(directory: Place, name: str, base: str | None = None) -> None:
@@ -86,6 +93,7 @@ class Loop(Daily):
                 write_model(self.model, self.config.name, loop.base)
                 loop.meanwhile()
                 summary = {"evaluation": evaluation(loop.win_rate), "start": self.config.model}
+                summary["choice"] = choice(loop.win_rate)
                 write_json(self.config.root / "summary.json", summary)
 
         monkeypatch.setattr(night, "Training", Scripted)
@@ -121,22 +129,42 @@ def benchmark(before: float, after: float) -> dict[str, Any]:
     return {"gsm8k": sides | {"difference": {"mean": after - before}}}
 
 
+DRIFT, SHRUNK = {"max_drift": "a drift of 3"}, {"min_length_ratio": "responses shrank"}
+GUARD = {"max_guard_rise": "more responses fail"}
+
+
 @pytest.mark.parametrize(
-    ("settings", "measured", "benchmarks", "signs", "reason"),
+    ("settings", "win_rate", "damage", "reason"),
     [
-        ({}, evaluation(0.61), benchmark(0.51, 0.5), [], None),
-        ({}, evaluation(0.59), {}, [], "lower bound must be above 50.0%"),
-        ({"min_win_rate": 0.45}, evaluation(0.56), {}, [], None),
-        ({"min_win_rate": 0.7}, evaluation(0.75), {}, [], "above 70.0%"),
-        ({}, evaluation(1.0, 0.0, excludes_half=False), {}, [], "too few"),
-        ({}, evaluation(0.9), benchmark(0.5, 0.45), [], "gsm8k fell from 50.0% to 45.0%"),
-        ({"max_benchmark_drop": 0.1}, evaluation(0.9), benchmark(0.5, 0.45), [], None),
-        ({"max_length_change": 0.2}, evaluation(0.9, length_change=0.5), {}, [], "50.0% longer"),
-        ({}, evaluation(0.9), {}, ["responses shrank"], "signs of collapse"),
+        ({}, 0.7, {}, None),
+        ({}, 0.56, {}, "may be chance. To allow that, set refresh.promote.min_win_rate below 0.5"),
+        ({"min_win_rate": 0.45}, 0.56, {}, None),
+        ({"min_win_rate": 0.45}, 0.2, {}, "above 45.0%"),
+        ({"min_win_rate": 0}, 0.0, {}, None),
+        ({"min_win_rate": 0.7}, 0.75, {}, "above 70.0%"),
+        ({}, 0.9, {"fallen": ["gsm8k"]}, "gsm8k fell. To allow that, set refresh.promote.max_benchmark_drop"),
+        ({"max_benchmark_drop": 0.01}, 0.9, {}, "gsm8k fell from 50.0% to 45.0%"),
+        ({"max_benchmark_drop": 0.1}, 0.9, {"fallen": ["gsm8k"]}, None),
+        ({"max_benchmark_drop": None}, 0.9, {"fallen": ["gsm8k"]}, None),
+        ({"max_length_change": 0.2}, 0.9, {}, "50.0% longer"),
+        ({}, 0.9, {"broken": SHRUNK}, "relax evaluate.limits.min_length_ratio"),
+        ({"check_collapse": False}, 0.9, {"broken": SHRUNK}, None),
+        (
+            {"check_collapse": False, "min_win_rate": 0},
+            0.9,
+            {"broken": DRIFT},
+            "relax evaluate.limits.max_drift",
+        ),
+        ({}, 0.9, {"broken": GUARD}, "breaks max_guard_rise"),
+        ({"max_guard_rise": None}, 0.9, {"broken": GUARD}, None),
     ],
 )
-def test_the_bars(settings: dict, measured: dict, benchmarks: dict, signs: list, reason: str | None) -> None:
-    found = list(failed_checks(PromoteOptions(**settings), measured, benchmarks, {"signs": signs}))
+def test_the_users_bars_replace_the_verdicts(settings, win_rate, damage, reason) -> None:
+    options = PromoteOptions.model_validate(
+        PromoteOptions(**settings).model_dump()
+    )  # as a submitted job has them
+    found = list(standing_objections(choice(win_rate, **damage), options, "evaluate.limits"))
+    found += failed_bars(options, evaluation(win_rate, length_change=0.5), benchmark(0.5, 0.45))
     assert [reason in each for each in found] == [True] * (reason is not None)
 
 
@@ -189,23 +217,12 @@ def test_held_out_prompts_stay_out_of_the_table(loop: Loop) -> None:
     assert not [row for row in loop.rows() if row["prompt"].endswith((" 7.", " 9000."))]
 
 
-@pytest.mark.parametrize(
-    ("summary", "reason"),
-    [
-        ({"evaluation": evaluation(0.9), "benchmarks": {"gsm8k": None}}, "gsm8k has no result"),
-        ({"evaluation": evaluation(0.9)}, "gsm8k has no result"),
-        ({"evaluation": evaluation(0.9, low=None)}, "no win rate"),
-        ({"evaluation": None}, "no win rate"),
-    ],
-)
-def test_a_bar_without_a_result_is_not_cleared(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, summary: dict, reason: str
-) -> None:
-    run = Loop(tmp_path, monkeypatch).config("evaluate.benchmarks=[gsm8k]")
+def test_a_model_that_was_not_compared_is_held_back_under_any_bar(tmp_path, monkeypatch) -> None:
+    run = Loop(tmp_path, monkeypatch).config()
     run.root.mkdir(parents=True)
-    write_json(run.root / "summary.json", summary)
-    result = judge_model(run, 1, "model", PromoteOptions())
-    assert result.status == "held_back" and reason in result.reasons[0]
+    write_json(run.root / "summary.json", {"evaluation": None, "choice": as_choice(model_verdict([], {}))})
+    result = judge_model(run, 1, "model", PromoteOptions(min_win_rate=0))
+    assert result.status == "held_back" and "not compared" in result.reasons[0]
 
 
 def test_a_hook_with_a_variable_may_still_hold_no_secret() -> None:

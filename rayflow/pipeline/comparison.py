@@ -1,0 +1,53 @@
+"""What `evaluation.verdict` reads of a run's stored stages."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+
+from rayflow.core.options import build
+from rayflow.core.rows import Prompt
+from rayflow.evaluation.constant import best_constant
+from rayflow.evaluation.verdict import Comparison
+from rayflow.pipeline.stages.base import read_rows
+from rayflow.pipeline.stages.evaluate import EvaluateStage
+from rayflow.pipeline.stages.measure import answered_rows
+from rayflow.sources.dedup import normalized
+from rayflow.storage.artifact import Artifact, each_shard
+
+
+def comparison_of(
+    stage: EvaluateStage, artifacts: dict[str, Artifact], seen: Collection[str], name: str = ""
+) -> Comparison:
+    """Of a finished stage, without the prompts whose ids are `seen`."""
+    shards = each_shard([artifacts[stage.name]])
+    verdicts = [row for index in shards for row in stage.verdicts(artifacts, index)]
+    unseen = [row for row in verdicts if row.prompt_id not in seen]
+    answers = [row for row, _ in answered_rows(stage, artifacts) if row.prompt_id not in seen]
+    policy, baseline = (artifacts[side[-1]].manifest().num_rows for side in (stage.policy, stage.baseline))
+    return Comparison(
+        name=name,
+        rows=unseen,
+        num_seen=len(verdicts) - len(unseen),
+        num_failed=max(0, baseline - policy),
+        constant=best_constant(build("reward", stage.reward), answers),
+        confidence=stage.options.confidence,
+        num_resamples=stage.options.num_resamples,
+        seed=stage.seed,
+    )
+
+
+def seen_prompts(held_out: Artifact, trained: Sequence[Artifact]) -> set[str]:
+    """The ids of the held-out prompts that are training prompts too, in any case and spacing."""
+    ids = defaultdict(list)
+    for row in _prompts(held_out):
+        ids[normalized(row.text)].append(row.prompt_id)
+    seen: set[str] = set()
+    for artifact in trained:
+        for row in _prompts(artifact):
+            seen.update(ids.pop(normalized(row.text), ()))
+    return seen
+
+
+def _prompts(artifact: Artifact) -> Iterable[Prompt]:
+    return (row for index in each_shard([artifact]) for row in read_rows([artifact], index, Prompt))

@@ -1,0 +1,145 @@
+"""The verdict on simulated evaluations."""
+
+import numpy as np
+import pytest
+
+from rayflow.config.refresh import PromoteOptions
+from rayflow.core.rows import Verdict
+from rayflow.core.stats import sign_flip_p
+from rayflow.evaluation.constant import Constant
+from rayflow.evaluation.verdict import Comparison, Outcome, Rule, model_verdict
+from rayflow.refresh.model.gate import standing_objections
+
+SIZES = [8, 20, 50, 200, 1000]
+REWARDS = {
+    "binary": lambda rng, n: rng.random(n) < 0.5,
+    "rare": lambda rng, n: rng.random(n) < 0.1,
+    "stars": lambda rng, n: rng.integers(1, 6, (n, 4)),
+    "skewed": lambda rng, n: rng.exponential(size=(n, 4)),
+}
+
+
+def comparison(policy, baseline, **more):
+    """Of rewards [prompts] or [prompts, responses]."""
+    after, before = (np.asarray(each, float).reshape(len(each), -1) for each in (policy, baseline))
+    signs = np.sign(after[:, :, None] - before[:, None, :])
+    columns = np.stack(
+        [(signs.mean((1, 2)) + 1) / 2, (signs == 0).mean((1, 2)), after.mean(1), before.mean(1)], 1
+    )
+    rows = [
+        Verdict(
+            prompt_id="",
+            win_rate=wins,
+            tie_rate=ties,
+            policy_reward=new,
+            baseline_reward=old,
+            policy_tokens=1,
+            baseline_tokens=1,
+        )
+        for wins, ties, new, old in columns.tolist()
+    ]
+    return Comparison(rows=rows, num_resamples=500, **more)
+
+
+def decided(policy, baseline, **more):
+    return model_verdict([comparison(policy, baseline, **more)], {})
+
+
+def classified(answers, labels):
+    """Against a baseline that rambles."""
+    right, commonest = (answers == labels) * 1.0, (labels == np.bincount(labels).argmax()) * 1.0
+    return decided(right, 0 * right, constant=Constant(("ok",), commonest, right))
+
+
+def as_choice(verdict):
+    return {"verdict": verdict.outcome, "reasons": verdict.reasons, "broken": verdict.broken}
+
+
+@pytest.mark.parametrize(
+    ("wins", "losses", "chance", "binomial"),
+    [(6, 0, 0.5, 0.0156), (15, 5, 0.5, 0.0207), (220, 180, 0.5, 0.0255), (2, 0, 0.1, 0.01)],
+)
+def test_the_sign_flip_test_of_equal_differences_is_the_binomial_test(wins, losses, chance, binomial):
+    differences = np.array([0.1] * wins + [-0.1] * losses + [0] * 9)
+    assert sign_flip_p(differences, chance) == pytest.approx(binomial, abs=0.003)
+
+
+@pytest.mark.parametrize(
+    "size", [pytest.param(n, marks=pytest.mark.long if n < 50 else pytest.mark.slow) for n in SIZES]
+)
+def test_an_equal_model_is_better_in_at_most_3_percent_of_trials(size):
+    rng = np.random.default_rng(size)
+    for name, draw in REWARDS.items():
+        verdicts = (
+            decided(draw(rng, size), draw(rng, size), num_failed=trial % 5 // 4) for trial in range(1500)
+        )
+        rate = np.mean([each.outcome == Outcome.BETTER for each in verdicts])
+        print(size, name, rate)
+        assert rate <= 0.03, name
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("rare", [0.5, 0.1, 0.04])
+def test_a_classifier_that_ignores_its_prompt_is_better_in_at_most_3_percent_of_trials(rare):
+    rng, outcomes = np.random.default_rng(0), []
+    for size in SIZES * 80:
+        answers, labels = rng.random(size) < rng.choice([0.01, rare, 0.5]), rng.random(size) < rare
+        outcomes.append(classified(answers, labels).outcome)
+    assert outcomes.count(Outcome.BETTER) <= 0.03 * len(outcomes)
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_a_model_with_a_lower_mean_is_never_better(size):
+    rng = np.random.default_rng(size)
+    for _ in range(10):
+        before = rng.uniform(0.7, 0.9, size)
+        after = np.where(np.arange(size) % rng.integers(4, 20), before + 0.01, 0)
+        assert decided(after, before).outcome in (
+            [Outcome.WORSE] if size >= 200 else [Outcome.WORSE, Outcome.UNCLEAR]
+        )
+
+
+@pytest.mark.parametrize(("size", "every"), [(12, 2), (20, 10), (50, 25), (200, 100), (1000, 2), (1000, 500)])
+def test_a_perfect_model_is_better_once_the_prompts_suffice(size, every):
+    labels = np.arange(size) % every == 0
+    assert classified(labels, labels).outcome == Outcome.BETTER
+
+
+def test_six_prompts_without_a_tie_suffice():
+    outcomes = [decided([1] * 8, [0] * wrong + [1] * (8 - wrong)).outcome for wrong in (5, 6)]
+    assert outcomes == [Outcome.UNCLEAR, Outcome.BETTER]
+
+
+def test_the_gain_must_survive_the_models_own_failures():
+    after, before = np.arange(382) < 290, np.arange(382) < 282
+    assert decided(after, before).outcome == Outcome.BETTER
+    assert list(decided(after, before, num_failed=18).reasons) == [Rule.FAILURES]
+    assert decided(after, 0 * before, num_failed=18).outcome == Outcome.BETTER
+
+
+def test_equal_rewards_or_only_seen_prompts_measure_nothing():
+    assert decided([0] * 30, [0] * 30).outcome == Outcome.UNMEASURED
+    assert model_verdict([Comparison(rows=[], num_seen=30)], {}).outcome == Outcome.UNMEASURED
+    assert decided([0, 1] * 15, [0, 1] * 15).outcome == Outcome.UNCLEAR
+
+
+def test_harm_by_any_other_measure_makes_a_gain_worse():
+    gain, loss = comparison([1] * 9, [0] * 9), comparison([0] * 9, [1] * 9, name="judge")
+    for arguments in (([gain, loss], {}), ([gain], {"max_drift": "3"}), ([gain], {}, ["gsm8k"])):
+        assert model_verdict(*arguments).outcome == Outcome.WORSE
+
+
+def test_a_night_with_the_defaults_never_disagrees_with_its_run():
+    rng, seen = np.random.default_rng(0), set()
+    for trial in range(120):
+        rewards = (rng.random(20) < rng.choice([0, 0.5, 1]) for _ in range(2))
+        broken = (
+            {} if trial % 5 else {rng.choice(["max_drift", "max_guard_rise", "max_phrase_rise"]): "too much"}
+        )
+        verdict = model_verdict(
+            [comparison(*rewards, num_failed=trial % 4)], broken, [] if trial % 7 else ["gsm8k"]
+        )
+        is_held_back = any(standing_objections(as_choice(verdict), PromoteOptions(), "evaluate.limits"))
+        assert is_held_back == (verdict.outcome != Outcome.BETTER)
+        seen.add(verdict.outcome)
+    assert seen == set(Outcome)
