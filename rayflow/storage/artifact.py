@@ -284,6 +284,10 @@ class Artifact:
             move(self.folder, bin_folder / f"{self.folder.name}-{secrets.token_hex(4)}", WHOLE_BY)
 
 
+NUM_OTHER_SPLIT = "num_other_split"
+"""The key of `Manifest.extra` that counts the rows of `num_failed` which belong to another split."""
+
+
 @dataclass(frozen=True)
 class Manifest:
     """What is known of a committed stage; `extra` holds what the stage itself adds."""
