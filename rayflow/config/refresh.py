@@ -255,9 +255,9 @@ def checked_date(day: str | None) -> str:
 
 
 def for_date(config: RefreshConfig, day: str) -> RefreshConfig:
-    """The configuration with `{date}` in the prompts' path replaced by the day."""
-    train = _for_date(config.prompts.train, day)
-    return config.model_copy(update={"prompts": config.prompts.model_copy(update={"train": train})})
+    """The configuration with `{date}` in the prompts' paths replaced by the day."""
+    sources = {name: _for_date(each, day) for name, each in config.prompts if isinstance(each, PromptSource)}
+    return config.model_copy(update={"prompts": config.prompts.model_copy(update=sources)})
 
 
 def _for_date(source: PromptSource, day: str) -> PromptSource:

@@ -16,6 +16,8 @@ import sqlite3
 import tempfile
 import unicodedata
 from array import array
+from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Literal
 
@@ -25,7 +27,6 @@ from pydantic import Field
 from rayflow.core.options import Options
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import MissingPackageError
-from rayflow.models.chat.tool_use import tool_use_of
 
 REPEATED, SAME, NEAR = "duplicate prompt", "duplicate after normalisation", "near-duplicate prompt"
 MAX_CANDIDATES = 64
@@ -67,9 +68,13 @@ class DedupOptions(Options):
 
 
 class Deduplicator:
-    """Keeps the first of prompts that say the same. A context manager: its scratch space goes with it."""
+    """Keeps the first of prompts that say the same. A context manager: its scratch space goes with it.
 
-    def __init__(self, options: DedupOptions) -> None:
+    `boilerplate` has the texts of a prompt template, which make no two prompts near-duplicates.
+    """
+
+    def __init__(self, options: DedupOptions, boilerplate: Sequence[str] = ()) -> None:
+        self._boilerplate = [text for text in boilerplate if text.strip()]
         self._options = options
         self._near = None if options.near is None else NearIndex(options.near)
         self._folder = tempfile.TemporaryDirectory(prefix="rayflow-dedup-")
@@ -106,13 +111,19 @@ class Deduplicator:
         self._scratch.execute("INSERT INTO seen VALUES (?, ?)", (digest, prompt.prompt_id))
         return None
 
+    def _compared(self, prompt: Prompt) -> tuple[str, int]:
+        """The text to compare, and a hash of its context. Only prompts with the same context are compared.
+
+        A system message, a list of tools or few-shot turns would outweigh the question.
+        """
+        context = [normalized(turn["content"]) for turn in prompt.messages[:-1]]
+        text = replace(prompt, messages=prompt.messages[-1:]).text
+        for fixed in self._boilerplate:
+            text = text.replace(fixed, " ", 1)
+        return normalized(text), _number(repr(context).encode())
+
     def _add_unless_near(self, index: NearIndex, prompt: Prompt) -> Failure | None:
-        text, salt = normalized(prompt.text), 0
-        if use := tool_use_of(prompt.metadata):
-            # The list of tools would outweigh the question, and each cut of a conversation contains the one before. So
-            # only the turns are compared, among prompts with the same tools and number of turns.
-            turns = [turn["content"] for turn in prompt.messages if turn["role"] != "system"]
-            text, salt = normalized("\n".join(turns)), _number(repr((sorted(use.names), len(turns))).encode())
+        text, salt = self._compared(prompt)
         shingles = index.shingles(text)
         if not shingles:  # punctuation only: it resembles nothing
             return None

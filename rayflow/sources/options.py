@@ -52,12 +52,15 @@ class PromptSource(Options):
         assistant_turns: "each" makes one prompt per assistant turn of a conversation, with that turn as the target;
             "last" uses only the last turn. If unset, "each" for conversations with tools, else "last".
         hash_range: keep the rows whose hash is in this part of [0, 1], such as [0, 0.9] for training and [0.9, 1]
-            for evaluation. The first user message is hashed, so all prompts from one conversation stay together.
+            for evaluation. The first user message that is no common greeting or few-shot turn is hashed, without its
+            case and spacing. All prompts from one conversation stay together.
+        split_by: a column, such as a task or a customer, whose rows stay on one side of every split. It is hashed in
+            place of the user message.
         reward_column: with `source: given`, the column of the responses' rewards; "a.b" is the key b of the column a.
             If unset, a usual name such as `reward`, `score` or `rating`. With false, the configured reward scores them.
-        reader_version: for compatibility with older jobs, which keep version 1. Version 1 reads IFEval and
-            HumanEval as plain text, treats MT-Bench's second question as an answer, and rejects MBPP and structured
-            targets. It also applies to nested datasets.
+        reader_version: for compatibility with older jobs, which keep their version. Versions 1 and 2 split by the
+            exact first user message. Version 1 also reads IFEval and HumanEval as plain text, treats MT-Bench's second
+            question as an answer, and rejects MBPP and structured targets. It also applies to nested datasets.
     """
 
     # The files' content is in the fingerprint, not where they lie; of a data set on the hub, its commit.
@@ -83,13 +86,25 @@ class PromptSource(Options):
     task: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
     assistant_turns: Annotated[Literal["each", "last"] | None, Earlier(absent=None)] = None
     hash_range: Annotated[tuple[float, float] | None, Earlier(absent=None)] = None
+    split_by: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
     reward_column: Annotated[str | Literal[False] | None, Earlier(absent=None)] = None
-    reader_version: Annotated[Literal[1, 2], Earlier(absent=1)] = 2
+    reader_version: Annotated[Literal[1, 2, 3], Earlier(absent=1, defaults=(2,))] = 3
 
     @property
     def name(self) -> str:
         """What a message calls it."""
         return self.path or ", ".join(source.name for source in self.mix)
+
+    def split_like(self, train: PromptSource) -> PromptSource:
+        """This held-out source, hashed like the training source if both are ranges of one dataset."""
+        if self.hash_range is None or self.name != train.name:
+            return self
+        settings: dict[str, Any] = {}
+        if self.reader_version > 2 >= train.reader_version:  # added to a stored job
+            settings["reader_version"] = 2
+        if self.split_by is None and train.split_by is not None:
+            settings["split_by"] = train.split_by
+        return self.model_copy(update=settings)
 
     def identity(self) -> dict[str, Any]:
         """The settings that decide the rows, also of the sources inside."""

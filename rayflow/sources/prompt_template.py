@@ -12,6 +12,7 @@ from rayflow.sources.base import EMPTY_PROMPT, RowError
 from rayflow.sources.columns.canonical import Canonical
 from rayflow.sources.columns.conversations import conversation, stored_as_text
 from rayflow.sources.columns.names import KNOWN, is_empty, standard
+from rayflow.sources.columns.paths import MISSING, value_at
 from rayflow.sources.metadata import json_text, json_value
 
 QUESTION = "question"
@@ -30,6 +31,11 @@ def template_fields(template: str) -> list[str]:
         ValueError: a brace is not closed.
     """
     return [name for _, name in _parts(template) if name is not None]
+
+
+def fixed_texts(template: str) -> list[str]:
+    """The texts around the braces of a prompt template."""
+    return [text for text, _ in _parts(template)]
 
 
 def filled(template: str, values: Mapping[str, Any]) -> str:
@@ -52,14 +58,15 @@ def filled(template: str, values: Mapping[str, Any]) -> str:
 
 
 def cell(name: str, values: Mapping[str, Any]) -> str:
-    """A column's value as text.
+    """The value of a column, or at a path, as text.
 
     Raises:
         RowError: the row lacks the column.
     """
-    if (column := _column(name, values)) is None:
+    value = value_at(values, name)
+    if value is MISSING:
         raise RowError(MISSING_COLUMN, f"has no column '{name}'; it has {', '.join(map(repr, values))}")
-    return _text(column, values[column])
+    return _text(name, value)
 
 
 def read_templated(

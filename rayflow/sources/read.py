@@ -6,59 +6,36 @@ are held, in eight bytes each.
 
 from __future__ import annotations
 
-import json
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from itertools import chain, islice
 from typing import Any
 
-import numpy as np
-
 from rayflow.core.ids import labelled_id, prompt_id
 from rayflow.core.options import build
-from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Example, Failure, GivenPrompt, LabelledExample, Prompt
-from rayflow.errors import DataError, RayflowError
-from rayflow.models.chat.episode import with_episodes
-from rayflow.redaction import hide
+from rayflow.errors import DataError
 from rayflow.sources import given, limits
 from rayflow.sources.base import (
     BEYOND_LIMITS,
-    EMPTY_PROMPT,
-    EMPTY_RESPONSE,
-    IDENTICAL,
-    MULTIPLE_CHOICE,
-    NO_ANSWER,
     NO_PREFERENCE,
     OTHER_SPLIT,
-    TOO_LONG,
     UNANSWERED,
     UNDESIRED,
-    Layout,
     RowError,
 )
-from rayflow.sources.columns.canonical import UNREAD, Canonical, canonical
-from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty, standard
-from rayflow.sources.columns.winners import Verdicts
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
-from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet, NearOptions
-from rayflow.sources.files.locate import read_rows, task_name
-from rayflow.sources.files.splits import split_in
-from rayflow.sources.files.suffixes import form_of
-from rayflow.sources.layouts.auto import Auto
-from rayflow.sources.layouts.fields import as_chat, has, refuse_tools_and_images
-from rayflow.sources.layouts.next_turn import next_turns, read_with_calls, turns_of
-from rayflow.sources.layouts.prompts import parse_prompt
-from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
-from rayflow.sources.metadata import checks_of, json_text, json_value, metadata_of
+from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
+from rayflow.sources.files.locate import task_name
+from rayflow.sources.holdout import IN_OTHER_UNIT, Split, SplitKeys, in_range
+from rayflow.sources.metadata import json_value
 from rayflow.sources.options import PromptSource
-from rayflow.sources.prompt_template import cell, read_templated
-from rayflow.sources.published import GYM_REQUEST, gym_request, original_questions, read_published
-from rayflow.sources.tool_conversations import messages_of, uses_tools, without_nulls
-from rayflow.storage.paths import as_place
+from rayflow.sources.prompt_template import fixed_texts
+from rayflow.sources.published import original_questions
+from rayflow.sources.row_reader import GivenReader, Look, RowReader, ignore
 
 DUPLICATES = {
     Prompt: "duplicate prompt",
@@ -70,21 +47,12 @@ OTHER_CHECKS = "duplicate prompt with other columns"
 UNFIT = "bundled prompt does not fit the model"
 DROPPED = frozenset(
     {*DUPLICATES.values(), OTHER_SPLIT, NO_PREFERENCE, UNDESIRED, SAME, NEAR, IN_BENCHMARK, BEYOND_LIMITS}
-    | {UNANSWERED, OTHER_CHECKS, UNFIT, *given.SKIPPED}
+    | {UNANSWERED, OTHER_CHECKS, UNFIT, IN_OTHER_UNIT, *given.SKIPPED}
 )
 """Reasons of rows that were left out on purpose: counted, but not as failed."""
-FIRST_ROWS = 1000
-"""Rows of a source that tell its layout, and whether its prompts have a column."""
-_FEW_WORDS = 3
-_TABLES = ("CSV", "spreadsheet", "text")
-_COLUMNAR = ("Parquet", "Arrow")
 Rewrite = Callable[[Prompt], Prompt | Failure]
-Look = Callable[[Canonical], None]
-"""Is told of every row that was brought to the layouts' names, such as to count what was not understood."""
-
-
-def ignore(row: Canonical) -> None:
-    """A `Look` of somebody who only wants the records."""
+Check = Callable[[Prompt], Failure | None]
+"""Gives the reason to drop a row; None keeps the row."""
 
 
 def read(
@@ -124,7 +92,7 @@ def read_row(row: Mapping[str, Any]) -> Prompt:
         raise DataError(f"A row must be a mapping of column names to values, got {type(row).__name__}.")
     limits.check_row(dict(row))
     try:
-        return _Reader(PromptSource(path="row"), prompts_only=True).single(json_value(row))
+        return RowReader(PromptSource(path="row"), prompts_only=True).single(json_value(row))
     except RowError as error:
         raise RowError(error.reason, f"The row cannot be read ({error.reason}): {error}") from None
 
@@ -138,30 +106,59 @@ def _records(
     rewrite: Rewrite | None = None,
 ) -> Iterator[Prompt | Failure]:
     """The rows of a source, or of its mix, without those that it is not to have."""
-    if source.mix:
-        parts = [
-            _counted(_records(part, record, look, seen, taken), part.name, taken) for part in _parts(source)
-        ]
-        rows = islice(mixed(parts, [part.weight for part in source.mix]), source.limit)
-        rows = (in_hash_range(row, source.hash_range) for row in rows)
-    elif record is GivenPrompt:
-        rows = (
-            in_hash_range(row, source.hash_range) for _, row in _GivenReader(source, look, prompts_only=True)
-        )
-    else:
-        labelled = record is LabelledExample
-        rows = _unique(
-            _Reader(source, look, record is Prompt, labelled=labelled),
-            record,
-            seen,
-            source.hash_range,
-            rewrite,
-        )
-    if source.without:
-        rows = without_benchmarks(rows, Benchmarks(_questions(source), source.reader_version > 1))
-    if source.near_duplicates is not None:
-        rows = without_near_duplicates(rows, source.near_duplicates)
-    return rows
+    with ExitStack() as stack:
+        before: list[Check] = []
+        after: list[Check] = []
+        if source.without:
+            benchmarks = Benchmarks(_questions(source), source.reader_version > 1)
+            after.append(partial(_in_benchmark, benchmarks))
+        if source.near_duplicates is not None:
+            dedup = stack.enter_context(deduplicator(source, DedupOptions(near=source.near_duplicates)))
+            # Each side of a split must drop the near-duplicates of the other side's prompts too.
+            is_split = source.hash_range is not None and source.reader_version > 2
+            (before if is_split else after).append(partial(_near_duplicate, dedup))
+        if source.hash_range is not None:
+            before.append(Split(split_keys(source), partial(in_range, source.hash_range)).check)
+
+        rows: Iterator[Prompt | Failure]
+        if source.mix:
+            parts = [
+                _counted(_records(part, record, look, seen, taken), part.name, taken)
+                for part in _parts(source)
+            ]
+            rows = islice(mixed(parts, [part.weight for part in source.mix]), source.limit)
+            rows = (_filtered(row, before) for row in rows)
+        elif record is GivenPrompt:
+            rows = (_filtered(row, before) for _, row in GivenReader(source, look, prompts_only=True))
+        else:
+            reader = RowReader(source, look, record is Prompt, labelled=record is LabelledExample)
+            rows = _unique(reader, record, seen, before, rewrite)
+        for row in rows:
+            yield _filtered(row, after)
+
+
+def split_keys(source: PromptSource) -> SplitKeys:
+    """The keys of a source's rows. They do not depend on its range or limit, so all sides of a split agree."""
+
+    def samples() -> Iterator[Iterator[Prompt | Failure]]:
+        for part in datasets_of(source):
+            whole = part.model_copy(update={"limit": None, "assistant_turns": "last"})
+            yield (row for _, row in RowReader(whole, prompts_only=True))
+
+    return SplitKeys(source.reader_version, samples)
+
+
+def deduplicator(source: PromptSource, options: DedupOptions) -> Deduplicator:
+    """A deduplicator that ignores the words which the source's templates put into every prompt."""
+    templates = [part.prompt_template for part in datasets_of(source) if part.prompt_template]
+    return Deduplicator(options, [text for template in templates for text in fixed_texts(template)])
+
+
+def datasets_of(source: PromptSource) -> list[PromptSource]:
+    """The source, or all datasets of its mix with the settings that they inherit."""
+    if not source.mix:
+        return [source]
+    return [dataset for part in _parts(source) for dataset in datasets_of(part)]
 
 
 def _parts(source: PromptSource) -> list[PromptSource]:
@@ -174,6 +171,7 @@ def _parts(source: PromptSource) -> list[PromptSource]:
             task=task,
             assistant_turns=part.assistant_turns or source.assistant_turns,
             prompt_template=part.prompt_template or source.prompt_template,
+            split_by=part.split_by or source.split_by,
             target_column=part.target_column or source.target_column,
             reward_column=source.reward_column if part.reward_column is None else part.reward_column,
         )
@@ -217,15 +215,15 @@ def _questions(source: PromptSource) -> Iterator[Question]:
 
 
 def _unique(
-    rows: _Reader,
+    rows: RowReader,
     record: type[Prompt],
     seen: IdSet,
-    hash_range: tuple[float, float] | None,
+    checks: Sequence[Check],
     rewrite: Rewrite | None,
 ) -> Iterator[Prompt | Failure]:
     """Each content once. A row outside the range is not seen, so another part of a mix may take it."""
     for where, row in rows:
-        found = in_hash_range(rewrite(row) if rewrite and isinstance(row, Prompt) else row, hash_range)
+        found = _filtered(rewrite(row) if rewrite and isinstance(row, Prompt) else row, checks)
         if isinstance(found, Failure):
             yield found
             continue
@@ -271,305 +269,7 @@ def read_answers(source: PromptSource, look: Look = ignore) -> Iterator[Example 
     Raises:
         DataError: a file cannot be read.
     """
-    return (found for _, found in _Reader(source, look, of_one=True))
-
-
-class _Reader:
-    """Where each row stands, and what is made of it: an example, its prompt, or a `Failure`.
-
-    Args:
-        source, look: see `read`.
-        prompts_only: take no more of a row than its prompt and target.
-        of_one: take answers as they stand, and refuse rows whose responses are not from one author.
-        labelled: make responses of single answers that a label calls good or bad (see `LabelledExample`).
-
-    Attributes:
-        checks: of the last usable row (see `checks_of`).
-    """
-
-    def __init__(
-        self,
-        source: PromptSource,
-        look: Look = ignore,
-        prompts_only: bool = False,
-        of_one: bool = False,
-        labelled: bool = False,
-    ) -> None:
-        self._source, self._look, self._prompts_only, self._of_one = source, look, prompts_only, of_one
-        self._layout: Layout = build("layout", source.layout)
-        self._own = is_plug_in(self._layout) or getattr(self._layout, "reads_as_written", False)
-        if self._own and source.prompt_template is not None:
-            raise DataError(
-                f"{source.name}: prompt_template cannot be combined with the layout '{source.layout.kind}'."
-            )
-        self._has_prompts = False
-        self._verdicts = Verdicts()
-        self._labelled = labelled
-        self._labels: list[str] = []  # columns of the last row that called its answer good or bad
-        self._roles: dict[str, str] | None = None  # what the columns of the last row were read as
-        self.checks = ""
-        self._split = source.split if as_place(source.path).expanduser().is_file() else None
-
-    def __iter__(self) -> Iterator[tuple[str, Any]]:
-        rows = islice(read_rows(self._source), self._source.limit)
-        if not self._own:
-            first = list(islice(rows, FIRST_ROWS))
-            self._look_ahead([row.values for row in first])
-            rows = chain(first, rows)
-        path, from_table, is_columnar = None, False, False
-        for count, row in enumerate(rows, start=1):
-            if row.path is not path:
-                path, from_table = row.path, form_of(row.path.name) in _TABLES
-                is_columnar = form_of(row.path.name) in _COLUMNAR
-            where = f"{row.path}, row {row.number}"
-            try:
-                if self._is_cut(row.values):
-                    values = row.values
-                    if is_columnar:  # a null column stays, since a reward may ask for it
-                        values = {name: without_nulls(each) for name, each in values.items()}
-                    yield from ((where, each) for each in self._cuts(values, from_table))
-                else:
-                    yield where, self._with_metadata(row.values, from_table)
-            except Exception as error:
-                if not isinstance(error, DataError) and (isinstance(error, RayflowError) or not self._own):
-                    raise
-                reason = error.reason if isinstance(error, RowError) else "malformed row"
-                said = str(error) if isinstance(error, DataError) else f"{type(error).__name__}: {error}"
-                yield (
-                    where,
-                    Failure(prompt_id=f"row-{count}", reason=reason, detail=f"{where}: {hide(said)}"[:1000]),
-                )
-
-    def _canonical(self, row: dict[str, Any], chat: bool | None, verdicts: Verdicts) -> Canonical:
-        plain = partial(
-            canonical if self._source.reader_version == 1 else read_published, chat=chat, verdicts=verdicts
-        )
-        template = self._source.prompt_template
-        found = plain(row) if template is None else read_templated(row, template, plain)
-        if self._source.target_column is not None:
-            found.values["target"] = cell(self._source.target_column, row).strip() or None
-        return found
-
-    def single(self, row: dict[str, Any]) -> Prompt:
-        """The record of a row that is the whole source."""
-        self._look_ahead([row])
-        return list(self._cuts(row))[-1] if self._is_cut(row) else self._with_metadata(row)
-
-    def _is_cut(self, row: dict[str, Any]) -> bool:
-        """Whether a row is read by `next_turns`. Preferences whose answers are read have a layout of their own."""
-        if self._own or self._source.reader_version == 1:
-            return False
-        with_tools = _has_tools(row)
-        if not (self._source.assistant_turns == "each" or with_tools):
-            return False
-        values = self._canonical(row, self._source.chat, self._verdicts).values
-        if has(values, "chosen", "rejected"):
-            return with_tools and self._prompts_only
-        return with_tools or not has(values, "responses")
-
-    def _cuts(self, row: dict[str, Any], from_table: bool = False) -> Iterator[Prompt]:
-        self._check_split(row)
-        with_tools = _has_tools(row)
-        canonical = partial(self._canonical, chat=self._source.chat, verdicts=self._verdicts)
-        found, recorded = read_with_calls(row, canonical) if with_tools else (canonical(row), None)
-        self._look(found)
-        refuse_tools_and_images(row, "the row", IMAGES)
-        roles, self.checks = found.columns.read, ""
-        # Later turns must not reach a reward through the column that holds the whole conversation.
-        rest = {name: value for name, value in row.items() if roles.get(name) not in ("messages", "request")}
-        turns = "last" if self._of_one else self._source.assistant_turns
-        for made in next_turns(found, recorded, turns, with_tools):
-            bare = replace(made, metadata="")
-            columns = metadata_of(rest, bare, roles, source=self._source.task, from_table=from_table)
-            merged = json.loads(columns or "{}") | made.columns
-            yield self._taken(replace(made, metadata=json_text(merged) if merged else ""))
-
-    def _check_split(self, row: dict[str, Any]) -> None:
-        if self._split is not None and (split := split_in(row)) not in (None, self._split):
-            raise RowError(OTHER_SPLIT, f"is in split '{split}', not '{self._split}'")
-
-    def _with_metadata(self, row: dict[str, Any], from_table: bool = False) -> Prompt:
-        made = (self._with_label if self._labelled else self._record)(row)
-        metadata = metadata_of(row, made, self._roles, source=self._source.task, from_table=from_table)
-        self.checks = checks_of(row, self._roles) if metadata else ""
-        return made if metadata == made.metadata else replace(made, metadata=metadata)
-
-    def _look_ahead(self, rows: list[dict[str, Any]]) -> None:
-        """What only several rows can tell: the layout, and whether a row without a prompt lacks it."""
-        self._verdicts.look(rows)
-        found = []
-        for row in rows:
-            with suppress(RowError):  # of the template; the row fails when it is read
-                found.append(self._canonical(row, self._source.chat, self._verdicts).values)
-        self._has_prompts = any(has(row, "prompt") or has(row, "messages") for row in found)
-        if isinstance(self._layout, Auto):
-            self._layout.choose(found)
-
-    def _record(self, row: dict[str, Any]) -> Prompt:
-        if self._own:  # which may know what to do with tools and images, and reads the file's own columns
-            return self._taken(self._layout.example(row))
-        self._check_split(row)
-        found = self._canonical(row, self._source.chat, self._verdicts)
-        self._look(found)
-        self._labels = [name for name, role in found.columns.read.items() if role == "label"]
-        values, self._roles = found.values, found.columns.read
-        if (
-            found.is_undesired
-        ):  # a reward must not find a bad answer among the columns, and take it for the gold one
-            self._roles = {
-                name: "rejected" if role == "target" else role for name, role in self._roles.items()
-            }
-        of_turns = not self._prompts_only and not self._of_one and is_of_turns(values)
-        refuse_tools_and_images(row, "the row", IMAGES if of_turns else TOOLS_AND_IMAGES)
-        if GYM_REQUEST in self._roles:
-            refuse_tools_and_images(gym_request(row), GYM_REQUEST)
-        if found.undecided is not None and found.undecided.reason == MULTIPLE_CHOICE:
-            raise found.undecided  # what is asked lacks its choices
-        is_asked = has(values, "prompt") or has(values, "messages")
-        is_answered = has(values, "chosen", "rejected") or has(values, "responses")
-        if self._prompts_only and is_asked and not is_answered:
-            return self._taken(parse_prompt(values))
-        if found.undecided is not None:
-            raise found.undecided
-        if found.is_undesired and not self._of_one:
-            raise RowError(UNDESIRED, "its response is labelled as bad")
-        if self._has_prompts and not is_asked and isinstance(values.get("chosen"), str):
-            raise RowError(EMPTY_PROMPT, "has no prompt, although other rows have one")
-        if not is_asked and isinstance(values.get("chosen"), str) and (names := _may_ask(found)):
-            raise RowError(
-                EMPTY_PROMPT,
-                f"has no recognized prompt column: if '{names[0]}' is the prompt, rename it to 'prompt'",
-            )
-        made = preference_of_turns(values) if of_turns else self._layout.example(values)
-        if self._of_one and made.pairs and "responses" not in values:
-            raise RowError(
-                NO_ANSWER, "a chosen and a rejected response cannot be used as the responses of one policy"
-            )
-        return self._taken(made)
-
-    def _with_label(self, row: dict[str, Any]) -> Prompt:
-        """The record; an answer that is called good or bad is a response instead of a target."""
-        try:
-            made, score = self._record(row), 1.0
-        except RowError as error:
-            if error.reason != UNDESIRED or not self._labels:
-                raise
-            labels = self._labels
-            made, score = self._record({key: each for key, each in row.items() if key not in labels}), 0.0
-            self._labels = labels
-        if not self._labels or not isinstance(made, Example) or made.responses or made.target is None:
-            return made
-        answers = (made.target,)
-        name = prompt_id(made.prompt, made.messages, answers)
-        return replace(made, prompt_id=name, responses=answers, rewards=np.array([score]), target=None)
-
-    def _taken(self, made: Example) -> Prompt:
-        _check_length(made, with_responses=not self._prompts_only)
-        if self._source.chat:
-            made = as_chat(made)
-        if self._of_one:
-            return made
-        return _prompt(made) if self._prompts_only else _checked(made)
-
-
-class _GivenReader(_Reader):
-    """Each row as its prompt, with its episodes in the metadata."""
-
-    def _is_cut(self, row: dict[str, Any]) -> bool:
-        return not self._own
-
-    def _cuts(self, row: dict[str, Any], from_table: bool = False) -> Iterator[Prompt]:
-        self._check_split(row)
-        if GYM_REQUEST not in row:  # beside its request, `image` is that of a container
-            refuse_tools_and_images(row, "the row", IMAGES)
-        named, with_tools = self._source.reward_column, _has_tools(row)
-        rewards_at, responses_at = given.reward_column(row, named), given.response_column(row)
-        # An unread `label` or `rating` would be taken for a verdict on the prompt's target.
-        apart = {rewards_at, responses_at, given.reward_column(row, None)}
-        rest = {name: value for name, value in row.items() if name not in apart}
-        found, _ = read_with_calls(
-            rest, partial(self._canonical, chat=self._source.chat, verdicts=self._verdicts)
-        )
-        values, roles = found.values, found.columns.read
-        is_open = GYM_REQUEST in row and not values.get("messages")  # the conversation begins in the response
-        turns = [] if is_open else messages_of(turns_of(values), logged=True)
-        answer = next((name for name, role in roles.items() if role == "target"), "")
-        if (
-            rewards_at
-            and not responses_at
-            and standard(answer) in ("answer", "assistant")
-            and turns[-1]["role"] == "user"
-        ):
-            responses_at, values["target"] = answer, None  # a rated answer is no gold answer
-        for name, role in ((rewards_at, "reward"), (responses_at, "responses")):
-            if name is not None:
-                found.columns.given[name], roles[name] = row[name], role
-        self._look(found)
-        episodes = given.responses_in(row[responses_at], responses_at) if responses_at else []
-        context, episodes = given.parted(turns, episodes)
-        episodes = given.rated(episodes, given.rewards_of(row, rewards_at, named))
-        if with_tools or not isinstance(values.get("prompt"), str) or not all(e.is_plain for e in episodes):
-            values.update(messages=context, prompt=None)
-            has_calls = with_tools or any("tool_calls" in turn for turn in context)
-            made = next(next_turns(found, None, "last", has_calls))
-        else:
-            made = parse_prompt(values)
-        columns = {
-            name: value for name, value in rest.items() if roles.get(name) not in ("messages", "request")
-        }
-        others = metadata_of(
-            columns, replace(made, metadata=""), roles, source=self._source.task, from_table=from_table
-        )
-        merged = json_text(json.loads(others or "{}") | made.columns)
-        if named is False:
-            episodes = [replace(each, reward=None) for each in episodes]
-        yield self._taken(replace(made, metadata=with_episodes(merged, episodes)))
-
-
-def _has_tools(row: dict[str, Any]) -> bool:
-    return uses_tools(row) or (GYM_REQUEST in row and not is_empty(gym_request(row).get("tools")))
-
-
-def _may_ask(row: Canonical) -> list[str]:
-    """Columns with more than some words that went into nothing: beside them, no prompt is guessed from the answers."""
-    given = row.columns.given
-    unread = [name for name, use in row.uses().items() if use == UNREAD and name in given]
-    return [name for name in unread if len(str(given[name]).split()) > _FEW_WORDS]
-
-
-def _check_length(made: Example, with_responses: bool) -> None:
-    """Refuse texts that no model can read: tokenizing them would take gigabytes."""
-    texts = (made.prompt, made.target, *(turn.get("content") for turn in made.messages))
-    length = sum(len(text) for text in texts if isinstance(text, str))
-    length += sum(map(len, made.responses)) if with_responses else 0
-    if length > limits.MAX_TEXT_CHARACTERS:
-        raise RowError(
-            TOO_LONG,
-            f"its prompt and responses have {length:,} characters, and the limit is {limits.MAX_TEXT_CHARACTERS:,}",
-        )
-
-
-def _prompt(made: Example) -> Prompt:
-    return Prompt(
-        prompt_id=prompt_id(made.prompt, made.messages),
-        prompt=made.prompt,
-        messages=made.messages,
-        target=made.target,
-        metadata=made.metadata,
-    )
-
-
-def _checked(made: Example) -> Example:
-    """Refuse responses that nothing could be learnt from."""
-    for index, response in enumerate(made.responses):
-        if not response.strip():
-            raise RowError(EMPTY_RESPONSE, f"response {index} of {len(made.responses)} is empty")
-    if made.target is not None and not made.target.strip():
-        raise RowError(EMPTY_RESPONSE, "the target is empty")
-    for chosen, rejected in made.pairs:
-        if made.responses[chosen].strip() == made.responses[rejected].strip():
-            raise RowError(IDENTICAL, "chosen and rejected are the same text")
-    return made
+    return (found for _, found in RowReader(source, look, of_one=True))
 
 
 def mixed(
@@ -596,37 +296,23 @@ def mixed(
             return
 
 
-def in_hash_range(row: Prompt | Failure, hash_range: tuple[float, float] | None) -> Prompt | Failure:
-    """The row; a `Failure` if its first user message hashes outside [low, high)."""
-    if hash_range is None or isinstance(row, Failure):
-        return row
-    asked = (turn["content"] for turn in row.messages if turn["role"] == "user")
-    position = int(prompt_id(next(asked, row.text), ())[:12], 16) / 16**12
-    if hash_range[0] <= position < hash_range[1]:
-        return row
-    return Failure(prompt_id=row.prompt_id, reason=OTHER_SPLIT, detail="outside hash_range")
+def _filtered(row: Prompt | Failure, checks: Sequence[Check]) -> Prompt | Failure:
+    if isinstance(row, Prompt):
+        for check in checks:
+            failure = check(row)
+            if failure is not None:
+                return failure
+    return row
 
 
-def without_benchmarks(
-    rows: Iterator[Prompt | Failure], benchmarks: Benchmarks
-) -> Iterator[Prompt | Failure]:
-    """The rows; one that holds a question of a benchmark is a `Failure` that names it."""
-    for row in rows:
-        found = benchmarks.found_in(row) if isinstance(row, Prompt) else ""
-        yield Failure(prompt_id=row.prompt_id, reason=IN_BENCHMARK, detail=found) if found else row
+def _in_benchmark(benchmarks: Benchmarks, row: Prompt) -> Failure | None:
+    question = benchmarks.found_in(row)
+    return Failure(prompt_id=row.prompt_id, reason=IN_BENCHMARK, detail=question) if question else None
 
 
-def without_near_duplicates(
-    rows: Iterator[Prompt | Failure], options: NearOptions
-) -> Iterator[Prompt | Failure]:
-    """The rows; one whose prompt nearly repeats another is a `Failure`. Several preferences may have one prompt."""
-    with Deduplicator(DedupOptions(near=options)) as dedup:
-        for row in rows:
-            if isinstance(row, Failure):
-                yield row
-                continue
-            found = dedup.check(replace(row, prompt_id=prompt_id(row.prompt, row.messages)))
-            if found is None or (found.reason == REPEATED and isinstance(row, Example)):
-                yield row
-            else:
-                yield replace(found, prompt_id=row.prompt_id)
+def _near_duplicate(dedup: Deduplicator, row: Prompt) -> Failure | None:
+    """An exact repetition passes: several preferences or logged responses may have one prompt."""
+    failure = dedup.check(replace(row, prompt_id=prompt_id(row.prompt, row.messages)))
+    if failure is None or failure.reason == REPEATED:
+        return None
+    return replace(failure, prompt_id=row.prompt_id)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from rayflow.core.formatting import count
 from rayflow.core.rows import Example, Failure, Prompt
 from rayflow.models.chat.episode import episodes_of
+from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.columns.canonical import FOR_REWARDS, UNREAD, Canonical
 from rayflow.sources.columns.conversations import TOKEN, is_templated
 from rayflow.sources.columns.names import FOR_VERIFIERS, WRAPPED, is_question_part, standard
@@ -140,8 +141,11 @@ class Survey:
             if self.kinds
             else "No usable row."
         ]
-        if self.dropped:
-            told.append(f"Dropped: {_listed(self.dropped)}.")
+        dropped = self.dropped.copy()
+        if elsewhere := dropped.pop(OTHER_SPLIT, 0):
+            told.append(f"In another split: {count(elsewhere, 'row')}.")
+        if dropped:
+            told.append(f"Dropped: {_listed(dropped)}.")
         if self.refused:
             reason = next(iter(self.refused))
             told.append(f"Rejected: {_listed(self.refused)}. The first: {self.examples[reason]}")

@@ -124,7 +124,7 @@ def test_a_bad_row_is_a_failure_with_its_place(row, said, tmp_path):
 
 
 def test_scattered_rows_are_grouped_in_bounded_memory(tmp_path, monkeypatch):
-    monkeypatch.setattr("rayflow.sources.read.FIRST_ROWS", 10)
+    monkeypatch.setattr("rayflow.sources.row_reader.FIRST_ROWS", 10)
     rows = ({"prompt": f"p{i % 100}", "response": f"{i} " + "word " * 4000, "reward": i} for i in range(1000))
     (path := tmp_path / "log.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
     tracemalloc.start()

@@ -56,7 +56,8 @@ from rayflow.rewards.base import below_answers
 from rayflow.sources.base import BEYOND_LIMITS, OTHER_SPLIT, UNANSWERED
 from rayflow.sources.columns.names import FOR_VERIFIERS
 from rayflow.sources.published import original_questions
-from rayflow.sources.read import FIRST_ROWS, Look, ignore, read_answers
+from rayflow.sources.read import Look, ignore, read_answers
+from rayflow.sources.row_reader import FIRST_ROWS
 
 _Answer = tuple[str, str | None]
 """A response, and its finish reason; None where its row does not say it."""

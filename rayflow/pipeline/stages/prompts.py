@@ -17,8 +17,10 @@ from rayflow.core.schema import to_table
 from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.stages.base import StageContext, WholeStage
 from rayflow.runtime.threads import ahead
+from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.files.locate import source_digest
 from rayflow.sources.read import Look, ignore, read
+from rayflow.storage.artifact import NUM_OTHER_SPLIT
 from rayflow.storage.paths import width_of
 
 _FINGERPRINTED = {
@@ -83,14 +85,16 @@ class PromptStage(WholeStage):
             DataError: no usable row in the file.
         """
         taken: Counter[str] = Counter()
+        reasons: Counter[str] = Counter()
         try:
-            context.artifact.settle(self._write_shards(context, taken))
+            context.artifact.settle(self._write_shards(context, taken, reasons))
         except DataError:
             context.artifact.set_aside()  # nothing to go on from: it takes another file, or another reading of it
             raise
-        return {SOURCES: dict(taken)} if taken else {}
+        extra = {SOURCES: dict(taken), NUM_OTHER_SPLIT: reasons[OTHER_SPLIT]}
+        return {key: value for key, value in extra.items() if value}
 
-    def _write_shards(self, context: StageContext, taken: Counter[str]) -> int:
+    def _write_shards(self, context: StageContext, taken: Counter[str], reasons: Counter[str]) -> int:
         """How many there are. Those of a stage that was begun keep the size that they were begun with."""
         artifact = context.artifact
         is_begun = artifact.identity is not None
@@ -115,15 +119,18 @@ class PromptStage(WholeStage):
                     f"{self.name}."
                 )
 
-        shards = self._shards(size, taken)
+        shards = self._shards(size, taken, reasons)
         first = iter([next(shards)])  # a file without prompts begins nothing; an iterator lets go of the rows
         artifact.begin(context.identity, num_shards=None, shard_size=size)
         return sum(1 for _ in ahead(write, enumerate(chain(first, shards)), width_of(artifact.folder)))
 
-    def _shards(self, size: int, taken: Counter[str]) -> Iterator[tuple[list[Prompt], list[Failure]]]:
+    def _shards(
+        self, size: int, taken: Counter[str], reasons: Counter[str]
+    ) -> Iterator[tuple[list[Prompt], list[Failure]]]:
         num_rows, num_failures, example = 0, 0, ""
         for rows, failures in shards_of(self.read(taken=taken), size):
             num_rows, num_failures = num_rows + len(rows), num_failures + len(failures)
+            reasons.update(failure.reason for failure in failures)
             example = example or (failures[0].detail if failures else "")
             if num_rows or len(failures) >= MAX_FAILURES:
                 yield rows, failures

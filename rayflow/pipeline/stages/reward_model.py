@@ -14,9 +14,8 @@ of them is not tested by the others.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
@@ -51,7 +50,9 @@ from rayflow.rewards.base import close_reward, preferences, reward_needs, scores
 from rayflow.rewards.classifier.input_encoder import InputEncoder
 from rayflow.rewards.models import checked_max_length
 from rayflow.sources.base import NO_PREFERENCE, OTHER_SPLIT, UNANSWERED
-from rayflow.sources.read import Look, ignore, read
+from rayflow.sources.dedup import normalized
+from rayflow.sources.holdout import IN_OTHER_UNIT, Split
+from rayflow.sources.read import Look, ignore, read, split_keys
 from rayflow.storage.artifact import Artifact, each_shard
 
 if TYPE_CHECKING:
@@ -59,6 +60,8 @@ if TYPE_CHECKING:
 
 
 NO_PAIR = "no preference pair"
+Sides = Callable[[Prompt], tuple[bool, bool]]
+"""Whether a row is held out, and whether its prompt is on the opposite side already (see `Split.side`)."""
 
 
 def name_of(prompt: Prompt) -> str:
@@ -69,7 +72,8 @@ def name_of(prompt: Prompt) -> str:
 class HeldOut(Protocol):
     """Which prompts are not trained on."""
 
-    def __contains__(self, prompt: Prompt) -> bool: ...
+    def sides(self, source: PromptSource) -> Sides:
+        """For one pass over the training source."""
 
     def identity(self) -> dict[str, Any]:
         """What decides it, as JSON values."""
@@ -82,8 +86,14 @@ class ByHash:
     fraction: float
     seed: int
 
-    def __contains__(self, prompt: Prompt) -> bool:
-        return bool(rng(self.seed, "held out", name_of(prompt)).random() < self.fraction)
+    def sides(self, source: PromptSource) -> Sides:
+        """See `HeldOut`."""
+        if source.reader_version < 3 and source.split_by is None:
+            return lambda row: (self._has_key(name_of(row)), False)
+        return Split(split_keys(source), self._has_key).side
+
+    def _has_key(self, key: str) -> bool:
+        return bool(rng(self.seed, "held out", key).random() < self.fraction)
 
     def identity(self) -> dict[str, Any]:
         """The share and the seed."""
@@ -96,12 +106,14 @@ class ByFile:
 
     source: PromptSource
 
-    @cached_property
-    def _names(self) -> frozenset[str]:
-        return frozenset(row.prompt_id for row in read(self.source, Prompt) if isinstance(row, Prompt))
+    def sides(self, source: PromptSource) -> Sides:
+        """See `HeldOut`."""
 
-    def __contains__(self, prompt: Prompt) -> bool:
-        return name_of(prompt) in self._names
+        def name(row: Prompt) -> str:
+            return name_of(row) if source.reader_version < 3 else prompt_id(normalized(row.text), ())
+
+        names = {name(row) for row in read(self.source, Prompt) if isinstance(row, Prompt)}
+        return lambda row: (name(row) in names, False)
 
     def identity(self) -> dict[str, Any]:
         """The other source's rows: fewer of them leave more to train on."""
@@ -136,16 +148,21 @@ class PreferenceStage(PromptStage):
             DataError: every prompt is on the other side.
         """
         here = elsewhere = 0
+        sides = None if self.held_out is None else self.held_out.sides(self.source)
         for number, row in enumerate(
             super().read(look, taken), start=1
         ):  # one item for each row of the source
             if isinstance(row, Failure):
                 if not self.keep_held_out:
                     yield row
-            elif self.held_out is not None and (row in self.held_out) != self.keep_held_out:
+                continue
+            is_held_out, is_copy = sides(row) if sides else (self.keep_held_out, False)
+            if is_held_out != self.keep_held_out:
                 elsewhere += 1
                 if isinstance(self.held_out, ByFile):
                     yield _failure(row, OTHER_SPLIT, "its prompt is in the evaluation file")
+            elif is_copy:
+                yield _failure(row, IN_OTHER_UNIT, row.question[:200])
             else:
                 here += 1
                 detail = f"{self.source.name}, row {number}: without a labelled pair; check the layout"

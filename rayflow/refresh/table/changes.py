@@ -42,9 +42,8 @@ from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.held_out import without_held_out
 from rayflow.refresh.table.recipe import PARTS, Recipe, columns_digest, content_of, needs_of_reward, recipe_of
 from rayflow.refresh.todo import line, read_back
-from rayflow.sources.dedup import Deduplicator
 from rayflow.sources.given import grouped
-from rayflow.sources.read import read
+from rayflow.sources.read import deduplicator, read
 from rayflow.storage.artifact import differences
 from rayflow.storage.files import read_json, replacing, write_json
 from rayflow.storage.paths import Place, delete
@@ -190,7 +189,7 @@ class Changes:
                 )
                 for name in FILES
             }
-            dedup = stack.enter_context(Deduplicator(self._config.refresh.dedup))
+            dedup = stack.enter_context(deduplicator(self._config.prompts.train, self._config.refresh.dedup))
             for item in without_held_out(self._prompts(), self._config):
                 failure = item if isinstance(item, Failure) else dedup.check(item)
                 if failure is not None:

@@ -1,0 +1,119 @@
+"""Which rows stay together when a dataset is split for evaluation or validation."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from functools import cached_property
+from itertools import islice, pairwise
+
+from rayflow.core.ids import prompt_id
+from rayflow.core.rows import Failure, Prompt
+from rayflow.models.chat.episode import episodes_of
+from rayflow.sources.base import OTHER_SPLIT
+from rayflow.sources.dedup import IdSet, normalized
+
+UNIT_COLUMN = "__unit__"
+"""The key of `Prompt.columns` that holds the row's value of `split_by`."""
+IN_OTHER_UNIT = "duplicate of a prompt in another split"
+SAMPLE_ROWS = 2000
+"""The first prompts of a dataset, which show its common messages. Appended rows then move no prompt."""
+_COMMON_FRACTION, _FEWEST, _MOST = 0.05, 4, 20
+"""A message is common if this fraction of the conversations continues after it, within these bounds on their number."""
+
+
+class SplitKeys:
+    """The text by which a row is assigned to a split: its unit, or its first user message that is not common.
+
+    Args:
+        reader_version: before 3, the first user message counts as it is written.
+        samples: gives the rows of each dataset. It is called once a conversation has several user messages.
+    """
+
+    def __init__(
+        self, reader_version: int, samples: Callable[[], Iterable[Iterable[Prompt | Failure]]]
+    ) -> None:
+        self._reader_version, self._samples = reader_version, samples
+
+    def key(self, row: Prompt) -> str:
+        """Rows with one key stay together."""
+        unit = unit_of(row)
+        if unit is not None:
+            return unit
+        if self._reader_version < 3:
+            return next((turn["content"] for turn in row.messages if turn["role"] == "user"), row.text)
+        *earlier, last = user_messages(row)
+        return next((text for text in earlier if _digest(text) not in self._common), last)
+
+    @cached_property
+    def _common(self) -> set[str]:
+        common: set[str] = set()
+        for rows in self._samples():
+            common |= _common_messages(islice((row for row in rows if isinstance(row, Prompt)), SAMPLE_ROWS))
+        return common
+
+
+class Split:
+    """One side of a split, for one pass over a dataset.
+
+    Args:
+        keys: of the dataset.
+        has_key: whether a key belongs to this side.
+    """
+
+    def __init__(self, keys: SplitKeys, has_key: Callable[[str], bool]) -> None:
+        self._keys, self._has_key = keys, has_key
+        self._seen = {True: IdSet(), False: IdSet()}
+
+    def side(self, row: Prompt) -> tuple[bool, bool]:
+        """Whether a row is on this side, and whether an earlier row has put its prompt on the opposite side."""
+        is_inside = self._has_key(self._keys.key(row))
+        if unit_of(row) is None:
+            return is_inside, False
+        # Two customers may ask the same question.
+        name = _digest(normalized(row.text))
+        if name in self._seen[not is_inside]:
+            return is_inside, True
+        self._seen[is_inside].add(name)
+        return is_inside, False
+
+    def check(self, row: Prompt) -> Failure | None:
+        """Why a row is not on this side; None keeps it."""
+        is_inside, is_copy = self.side(row)
+        if not is_inside:
+            return Failure(prompt_id=row.prompt_id, reason=OTHER_SPLIT, detail="outside hash_range")
+        if is_copy:
+            return Failure(prompt_id=row.prompt_id, reason=IN_OTHER_UNIT, detail=row.question[:200])
+        return None
+
+
+def in_range(hash_range: tuple[float, float], key: str) -> bool:
+    """Whether a key hashes into [low, high)."""
+    return hash_range[0] <= int(_digest(key)[:12], 16) / 16**12 < hash_range[1]
+
+
+def unit_of(row: Prompt) -> str | None:
+    """A row's value of `split_by`; None without that setting."""
+    return row.columns.get(UNIT_COLUMN) if UNIT_COLUMN in (row.metadata or "") else None
+
+
+def user_messages(row: Prompt) -> list[str]:
+    """Normalized. An episode's messages count too: the evaluation reads them as a part of the prompt."""
+    texts = [turn["content"] for turn in row.messages if turn["role"] == "user"] or [row.text]
+    for episode in episodes_of(row.metadata)[:1]:
+        texts += [turn["content"] for turn in episode.turns if turn["role"] == "user"]
+    return [normalized(text) for text in texts]
+
+
+def _common_messages(rows: Iterable[Prompt]) -> set[str]:
+    """The digests of greetings and few-shot questions."""
+    ordered = sorted({tuple(map(_digest, user_messages(row))) for row in rows})
+    # A log may have a row for each turn. Such a row sorts right before its continuation, and is the same conversation.
+    conversations = [each for each, after in pairwise([*ordered, ()]) if after[: len(each)] != each]
+    counts = Counter(message for each in conversations for message in set(each[:-1]))
+    threshold = min(_MOST, max(_FEWEST, _COMMON_FRACTION * len(conversations)))
+    return {message for message, count in counts.items() if count >= threshold}
+
+
+def _digest(text: str) -> str:
+    return prompt_id(text, ())
