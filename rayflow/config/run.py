@@ -72,6 +72,9 @@ class PromptOptions(Options):
     @classmethod
     def _held_out(cls, data: Any, validate: Callable[[Any], PromptOptions]) -> PromptOptions:
         given = validate(data)
+        for name in ("validation", "evaluation"):
+            if (source := getattr(given, name)) is not None:
+                given = given.model_copy(update={name: source.split_like(given.train)})
         if given.evaluation_fraction is None:
             return given
         if given.evaluation is not None:

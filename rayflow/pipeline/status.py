@@ -11,7 +11,7 @@ from typing import Any, Literal
 from rayflow.errors import ArtifactError, RayflowError
 from rayflow.pipeline.progress.status_file import StageStatus, read_lost_nodes, read_progress
 from rayflow.pipeline.progress.status_owner import Owner, is_table, owner_of
-from rayflow.storage.artifact import Artifact, read_stored
+from rayflow.storage.artifact import NUM_OTHER_SPLIT, Artifact, read_stored
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, as_place
 
@@ -177,12 +177,13 @@ def _stored(artifact: Artifact) -> StageStatus:
     if artifact.committed:
         manifest = artifact.manifest()
         shards = manifest.num_shards or None
+        failed = manifest.num_failed - manifest.extra.get(NUM_OTHER_SPLIT, 0)
         return StageStatus(
             artifact.name,
             "finished",
             manifest.num_rows,
-            manifest.num_rows + manifest.num_failed,
-            failed=manifest.num_failed,
+            manifest.num_rows + failed,
+            failed=failed,
             shards_done=shards,
             num_shards=shards,
             seconds=manifest.seconds,

@@ -85,6 +85,26 @@ def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_u
     return Days(sources, tuple(reversed(skipped)), True, tuple(warnings), sizes)
 
 
+def config_of_day(config: RefreshConfig, day: str) -> RefreshConfig:
+    """`for_date`. Where daily data has no held-out prompt on that day, the latest day's held-out prompts are used."""
+    dated, held_out = for_date(config, day), {}
+    for name in ("validation", "evaluation"):
+        if getattr(dated.prompts, name) == getattr(config.prompts, name):
+            continue
+        for back in range(config.refresh.catch_up_days + 1):
+            source = getattr(for_date(config, _before(day, back)).prompts, name)
+            if _has_prompts(source):
+                held_out[name] = source
+                break
+    return dated.model_copy(update={"prompts": dated.prompts.model_copy(update=held_out)})
+
+
+def _has_prompts(source: PromptSource) -> bool:
+    if not all(_exists(part, on_hub=False) for part in _leaves(source)) or _with_rows(source) is None:
+        return False
+    return any(isinstance(row, Prompt) for row in read(source, Prompt))
+
+
 def has_changed(config: RefreshConfig, folder: RefreshFolder, day: str) -> bool:
     """Whether a finished day's own data has another size now, as a file does that was still being written."""
     stored = folder.day_size(day)

@@ -10,13 +10,13 @@ from typing import Any
 
 from rich.console import Console
 
-from rayflow.config.refresh import RefreshConfig, for_date
+from rayflow.config.refresh import RefreshConfig
 from rayflow.core import formatting as words
 from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.data import print_warnings
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan
-from rayflow.refresh.days import days_to_read, has_changed, listed
+from rayflow.refresh.days import config_of_day, days_to_read, has_changed, listed
 from rayflow.refresh.folder import RefreshFolder, VersionRecord
 from rayflow.refresh.model.serving import INITIAL, Pointer
 from rayflow.refresh.report.page import RefreshOutcome, write_report
@@ -99,7 +99,9 @@ class Refresh:
         self.edit = ""
         self._undated = config
         self._pointer = pointer
-        self.config = for_date(config, date).model_copy(update={"model": pointer.model} if pointer else {})
+        self.config = config_of_day(config, date).model_copy(
+            update={"model": pointer.model} if pointer else {}
+        )
         self._date = date
         self._console = console
         self.folder = RefreshFolder(config.root)
@@ -114,7 +116,9 @@ class Refresh:
             DataError: its data is missing.
         """
         last, promote = self.folder.last_day, self.config.refresh.promote
-        is_snapshot = self.config.refresh.missing == "drop" and self.config.prompts != self._undated.prompts
+        is_snapshot = (
+            self.config.refresh.missing == "drop" and self.config.prompts.train != self._undated.prompts.train
+        )
         if self._recompute and is_snapshot and last is not None and self._date < last:
             raise ConfigError(
                 f"--recompute: with missing: drop the table mirrors one day's data, so {self._date} would replace "

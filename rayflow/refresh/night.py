@@ -13,7 +13,7 @@ from typing import Any
 
 from rich.console import Console
 
-from rayflow.config.refresh import PromoteOptions, RefreshConfig, checked_date, for_date
+from rayflow.config.refresh import PromoteOptions, RefreshConfig, checked_date
 from rayflow.core import formatting as words
 from rayflow.errors import STORAGE_ERRORS, BucketError, BudgetError, BusyError, ConfigError, RayflowError
 from rayflow.pipeline.checks.capacity import ask_cluster
@@ -21,6 +21,7 @@ from rayflow.pipeline.run_dir import keep_defaults
 from rayflow.redaction import hide
 from rayflow.refresh import history
 from rayflow.refresh.announce import announce, announced_night
+from rayflow.refresh.days import config_of_day
 from rayflow.refresh.dry_run import print_dry_run
 from rayflow.refresh.execute import Outcome, Refresh
 from rayflow.refresh.folder import RefreshFolder
@@ -211,7 +212,7 @@ class Night:
         if is_model_removed(self._folder, version):
             self._say(f"Retention has removed the model of version {version}.")
             return
-        training = Training(for_date(self._config, self._date), self._folder, version)
+        training = Training(self._config_of(version), self._folder, version)
         is_trained_now = self._run_training(training)
         result = judge_model(training.config, version, str(training.model), None)
         self._console.print(f"[bold]Policy:[/] {words.verbatim(training.model)}", soft_wrap=True)
@@ -224,6 +225,10 @@ class Night:
             self._recorder.update(model=result, reasons=result.reasons)
         if is_trained_now:
             self._clean_models()
+
+    def _config_of(self, version: int) -> RefreshConfig:
+        """By the version's own day, so that a later night resumes its training with the same held-out prompts."""
+        return config_of_day(self._config, self._folder.record(version).date or self._date)
 
     def _run_training(self, training: Training) -> bool:
         """Returns whether there was anything to do."""
@@ -244,7 +249,7 @@ class Night:
             if pointer.find(version) is not None or is_model_removed(folder, version):
                 self._say_no_training(version, pointer, options)
                 return
-            training = Training(for_date(self._config, self._date), folder, version, pointer.model)
+            training = Training(self._config_of(version), folder, version, pointer.model)
             is_trained_now, known = self._run_training(training), read_model(folder, version)
             result = judge_model(training.config, version, str(training.model), options)
             if pointer.by == "rollback":

@@ -100,6 +100,7 @@ def _shipped(reward: str, name: str) -> dict[str, str]:
     text = re.sub(r"^name: .*$", f"name: {name}", text, flags=re.MULTILINE)
     # A demo's fixed rate suits only its own model and prompts.
     text = re.sub(r"learning_rate: [0-9].*", "learning_rate: auto", text)
+    text = text.replace(", reader_version: 2", "")  # it keeps the split that a demo was measured with
     prompts = parse_yaml(text)["prompts"]
     # Where one file is split by `hash_range`, it is written once, as the training prompts.
     targets = {prompts["train"]["path"]: _TRAIN}

@@ -16,6 +16,7 @@ from rayflow.core import formatting as words
 from rayflow.core.outcomes import RIGHT_REWARD
 from rayflow.errors import ArtifactError
 from rayflow.runtime.threads import ahead
+from rayflow.storage.artifact import NUM_OTHER_SPLIT
 from rayflow.storage.paths import width_of
 from rayflow.viewer.dataset import (
     AFTER,
@@ -255,8 +256,12 @@ class StageDataset(Dataset):
             found.append(("Accuracy", " → ".join(accuracies)))
             found.append(("Turned right", f"{comparison['turned_right']:,}"))
             found.append(("Turned wrong", f"{comparison['turned_wrong']:,}"))
-        counts = [stage.manifest["num_failed"] for stage in self.failing if stage.manifest]
-        if counts:
+        counts = [
+            stage.manifest["num_failed"] - stage.manifest.get("extra", {}).get(NUM_OTHER_SPLIT, 0)
+            for stage in self.failing
+            if stage.manifest
+        ]
+        if any(counts):
             bound = "" if len(counts) == len(self.failing) else "at least "
             found.append(("Failed or dropped", f"{bound}{sum(counts):,}"))
         return found

@@ -214,7 +214,12 @@ def _validation(config: RunConfig) -> list[Step]:
     """The baseline's answers to the validation prompts, scored where they are compared by their scores."""
     assert config.train.choose is not None
     source, size = config.prompts.validation, config.compute.shard_size
-    prompts: Stage = SetAsideStage(name="valid-prompts", inputs=("prompts",), shard_size=size)
+    prompts: Stage = SetAsideStage(
+        name="valid-prompts",
+        inputs=("prompts",),
+        shard_size=size,
+        reader_version=config.prompts.train.reader_version,
+    )
     if source is not None:
         prompts = PromptStage(name="valid-prompts", source=source, shard_size=size)
     side = config.train.choose.baseline

@@ -9,7 +9,7 @@ from rich.console import Console
 from rayflow.config import RunConfig
 from rayflow.core.formatting import count, duration
 from rayflow.pipeline.plan import Plan, parts_of
-from rayflow.storage.artifact import Manifest
+from rayflow.storage.artifact import NUM_OTHER_SPLIT, Manifest
 
 _LABELS = {
     "eval-*-sft": "test starting model",
@@ -38,7 +38,7 @@ class StageListing:
 
     def _print(self, name: str, description: str, manifests: list[Manifest], was_stored: bool) -> None:
         details = [description] if description else []
-        num_failed = sum(each.num_failed for each in manifests)
+        num_failed = sum(each.num_failed - each.extra.get(NUM_OTHER_SPLIT, 0) for each in manifests)
         if num_failed:
             details.append(f"[yellow]{num_failed} failed or dropped[/]")
         details.append("[dim]stored[/]" if was_stored else duration(sum(each.seconds for each in manifests)))

@@ -104,6 +104,7 @@ def train_config(config: RefreshConfig, folder: RefreshFolder, version: int) -> 
     data["prompts"]["train"] = {
         "path": str(groups / "data"),
         "layout": {"kind": TODO_LAYOUT if is_given else "groups"},
+        "reader_version": max(2, config.prompts.train.reader_version),  # a table keeps its validation prompts
     }
     data["prompts"]["train"]["chat"] = internal_chat(training_run(folder, version))
     # What the sampler said of its tokens is not in the table: texts are encoded anew, and the reference reads them.
