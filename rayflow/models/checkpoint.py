@@ -39,6 +39,10 @@ _VALUE_HEAD = re.compile(r"(^|\.)(v_head|value_head)\.")
 _PRETRAINING_HEADS = re.compile(
     r"(^|\.)(lm_head|embed_out|cls|pooler|(lm|mask|discriminator)_predictions|vocab_(transform|projector|layer_norm))\."
 )
+_ENCODER_HEADS = re.compile(
+    r"(head|decoder|predictions|sop_classifier|generator_predictions|generator_lm_head)\."
+)
+"""The pretraining heads of ModernBERT, ALBERT and ELECTRA. Inside a base model, these names are its layers."""
 _LAYER = re.compile(r"(?:^|\.)layers\.(\d+)\.")
 
 
@@ -106,7 +110,7 @@ def _is_harmless(key: str, model: Any) -> bool:
     """Whether the model computes on text what its authors' did, without this tensor of the checkpoint."""
     if any(kind.search(key) for kind in (TOWER, MTP, _BUFFERS, _ACTIVATION_SCALES, _VALUE_HEAD)):
         return True
-    if _is_classifier(model) and _PRETRAINING_HEADS.search(key):
+    if _is_classifier(model) and (_PRETRAINING_HEADS.search(key) or _ENCODER_HEADS.match(key)):
         return True
     text = model.config.get_text_config().to_dict()
     if text.get("position_biased_input") is False and key.endswith("position_embeddings.weight"):
