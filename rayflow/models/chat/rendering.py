@@ -65,7 +65,7 @@ class _Layout:
 
 @dataclass(frozen=True)
 class _Probe:
-    """A conversation with placeholders for its texts. `key` stands for the fields that cannot be hashed."""
+    """A conversation, or one with placeholders for its texts. `key` stands for the fields that cannot be hashed."""
 
     tokenizer: Any
     template: str
@@ -114,6 +114,14 @@ def render(
         DroppedMessageError: the template leaves a message out.
         DataError: the template rejects the messages.
     """
+    template, key = str(tokenizer.chat_template), repr((turns, settings))
+    return _rendered(_Probe(tokenizer, template, add_generation_prompt, key, turns, settings))
+
+
+@lru_cache(maxsize=4)  # a prompt is rendered again for each of its responses
+def _rendered(conversation: _Probe) -> str:
+    tokenizer, turns, settings = conversation.tokenizer, conversation.turns, conversation.settings
+    add_generation_prompt = conversation.add_generation_prompt
     layout = _layout(_probe(tokenizer, turns, settings, add_generation_prompt))
     text = _apply(tokenizer, layout.messages(turns), settings, add_generation_prompt)
     if layout.dropped:

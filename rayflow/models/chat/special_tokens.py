@@ -43,6 +43,8 @@ def unmarked(text: str) -> str:
 
 def token_ids(tokenizer: Any, text: str, add_special_tokens: bool = False) -> list[int]:
     """Ids of a text; a piece that `as_text` has marked is tokenised as the characters that it is."""
+    if not add_special_tokens and _MARK not in text:
+        return _ids(tokenizer, text)
     first, *following = text.split(_MARK)
     ids = list(tokenizer(first, add_special_tokens=add_special_tokens)["input_ids"])
     if not following:
@@ -146,8 +148,30 @@ def _anchor(tokenizer: Any) -> str | None:
 
 def _behind(tokenizer: Any, anchor: str, text: str) -> list[int]:
     """Ids of `text` behind `anchor`, whose own ids are cut off."""
-    ids = list(tokenizer(anchor + text, add_special_tokens=False)["input_ids"])
-    return ids[len(tokenizer(anchor, add_special_tokens=False)["input_ids"]) :] if anchor else ids
+    ids = _ids(tokenizer, anchor + text)
+    return ids[len(_ids(tokenizer, anchor)) :] if anchor else ids
+
+
+def _ids(tokenizer: Any, text: str) -> list[int]:
+    """Without added tokens. transformers' own call also computes offsets and masks, which doubles its time."""
+    backend = _backend(tokenizer)
+    # An earlier call may have left these settings in the backend.
+    if backend is None or backend.truncation or backend.padding or backend.encode_special_tokens:
+        return list(tokenizer(text, add_special_tokens=False)["input_ids"])
+    return backend.encode_batch_fast([text], add_special_tokens=False)[0].ids
+
+
+@lru_cache(maxsize=16)
+def _backend(tokenizer: Any) -> Any:
+    """The Rust tokenizer, if the tokenizer's class passes it every text unchanged."""
+    if not hasattr(tokenizer, "backend_tokenizer") or tokenizer.split_special_tokens:
+        return None
+    from transformers import TokenizersBackend
+
+    for method in ("__call__", "_encode_plus"):
+        if getattr(type(tokenizer), method, None) is not getattr(TokenizersBackend, method):
+            return None
+    return tokenizer.backend_tokenizer
 
 
 def decode(tokenizer: Any, ids: Sequence[int]) -> str:

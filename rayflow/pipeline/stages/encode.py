@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from itertools import islice, zip_longest
 from typing import Any, Literal
 
@@ -59,6 +60,7 @@ from rayflow.sources.published import original_questions
 from rayflow.sources.read import Look, ignore, read_answers
 from rayflow.sources.row_reader import FIRST_ROWS
 
+_LONG_TEXT = 100_000
 _Answer = tuple[str, str | None]
 """A response, and its finish reason; None where its row does not say it."""
 
@@ -148,6 +150,8 @@ class EncodeStage(ShardStage):
         rewards = row.rewards if given else np.full(len(responses), np.nan)
         if not responses:
             return failure_of(row.prompt_id, f"no {self.answers}", "the row has none")
+        if detail := self._oversized(responses):
+            return failure_of(row.prompt_id, "group longer than the context", detail)
         pairs = row.pairs if given else ()
         accepted = np.arange(len(responses), dtype=np.int32)
         if self.preferred and pairs:
@@ -205,10 +209,24 @@ class EncodeStage(ShardStage):
             return Encoded(**columns)
         return view(Encoded, Thoughts)(**columns, thoughts=said.thoughts, thought_tokens=said.thought_tokens)
 
+    def _oversized(self, responses: Sequence[str]) -> str:
+        """Why a response cannot fit the context with any tokens, or "". Tokenizing megabytes takes gigabytes."""
+        longest = max(map(len, responses))
+        if longest > _LONG_TEXT and longest > self._context * self._longest_token:
+            return f"a response of {longest:,} characters exceeds the context length of {self._context}"
+        return ""
+
+    @cached_property
+    def _longest_token(self) -> int:
+        return max(map(len, self._tokenizer.get_vocab()))
+
     def _told_apart(
         self, row: Prompt, responses: Sequence[str], prompt_ids: np.ndarray, token_ids: Sequence[np.ndarray]
     ) -> Said:
         """Thoughts and answers; what has no thoughts stays as the data has it."""
+        written = "".join((str(self._tokenizer.chat_template), row.text, *responses))
+        if not any(markers.opened in written for markers in self.chat.thoughts):
+            return Said.answers_alone(responses)  # which saves decoding every response
         texts = self._responses.texts(prompt_ids, token_ids)
         is_chat = row.prompt is None
         said = split(self._tokenizer, prompt_ids, texts, token_ids, self.chat.thoughts, is_chat)
