@@ -20,7 +20,7 @@ class PreferenceOptions(Options):
     """Preference pairs for training and for evaluation.
 
     Attributes:
-        train: a preference dataset, in any layout that has responses and preferences.
+        train: a preference dataset, in any layout that has responses and preferences, or a rated log.
         evaluation: a held-out preference dataset. Its prompts are dropped from the training data.
         holdout_fraction: the fraction of the training prompts to hold out instead of `evaluation`; 0.1 if both are
             unset. All pairs of a prompt stay in the same split.

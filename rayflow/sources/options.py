@@ -5,7 +5,7 @@ from __future__ import annotations
 import codecs
 from typing import Annotated, Any, Literal
 
-from pydantic import BeforeValidator, Field, field_validator, model_validator
+from pydantic import BeforeValidator, Field, FiniteFloat, field_validator, model_validator
 
 from rayflow.core.compatibility import Earlier
 from rayflow.core.options import (
@@ -19,6 +19,16 @@ from rayflow.sources.prompt_template import template_fields
 def _one_file(value: Any) -> Any:
     """A path alone, or a block of settings."""
     return {"path": value} if isinstance(value, str) else value
+
+
+def _text_keys(value: Any) -> Any:
+    """YAML reads keys such as 1 and true as other types."""
+    return {str(key): each for key, each in value.items()} if isinstance(value, dict) else value
+
+
+Role = Literal[
+    "prompt", "messages", "system", "tools", "target", "response", "reward", "reasoning", "finish_reason"
+]
 
 
 class PromptSource(Options):
@@ -56,8 +66,11 @@ class PromptSource(Options):
             case and spacing. All prompts from one conversation stay together.
         split_by: a column, such as a task or a customer, whose rows stay on one side of every split. It is hashed in
             place of the user message.
-        reward_column: with `source: given`, the column of the responses' rewards; "a.b" is the key b of the column a.
-            If unset, a usual name such as `reward`, `score` or `rating`. With false, the configured reward scores them.
+        columns: the column of each role, such as {prompt: data.question, response: choices.0.message}. A path leads
+            into objects and lists. The roles are prompt, messages, system, tools and target; a log also has response,
+            reward, reasoning and finish_reason. A role that is not named is found by its usual names.
+        reward_column: the same as `columns.reward`. With false, the configured reward scores a log's responses.
+        reward_values: the number for each rating, such as {like: 1, dislike: 0}. Null marks a response as unrated.
         reader_version: for compatibility with older jobs, which keep their version. Versions 1 and 2 split by the
             exact first user message. Version 1 also reads IFEval and HumanEval as plain text, treats MT-Bench's second
             question as an answer, and rejects MBPP and structured targets. It also applies to nested datasets.
@@ -88,12 +101,23 @@ class PromptSource(Options):
     hash_range: Annotated[tuple[float, float] | None, Earlier(absent=None)] = None
     split_by: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
     reward_column: Annotated[str | Literal[False] | None, Earlier(absent=None)] = None
+    columns: Annotated[dict[Role, str], Earlier(absent={})] = {}
+    reward_values: Annotated[
+        dict[str, FiniteFloat | None], BeforeValidator(_text_keys), Earlier(absent={})
+    ] = {}
     reader_version: Annotated[Literal[1, 2, 3], Earlier(absent=1, defaults=(2,))] = 3
 
     @property
     def name(self) -> str:
         """What a message calls it."""
         return self.path or ", ".join(source.name for source in self.mix)
+
+    @property
+    def paths(self) -> dict[str, str]:
+        """`columns`, with `target_column` and `reward_column`."""
+        paths = {"target": self.target_column, "reward": self.reward_column}
+        paths.update(self.columns.items())
+        return {role: path for role, path in paths.items() if path}
 
     def split_like(self, train: PromptSource) -> PromptSource:
         """This held-out source, hashed like the training source if both are ranges of one dataset."""
@@ -120,6 +144,9 @@ class PromptSource(Options):
     def _is_one_or_a_mix(self) -> PromptSource:
         if bool(self.path) == bool(self.mix):
             raise ValueError("needs either 'path', or 'mix' with several sources, but not both")
+        for role in ("target", "reward"):
+            if role in self.columns and getattr(self, f"{role}_column") is not None:
+                raise ValueError(f"has both columns.{role} and {role}_column: remove one of them")
         if len({source.weight is None for source in self.mix}) > 1:
             raise ValueError(
                 "only some sources of the mix have a weight: set a weight on all of them, or on none"

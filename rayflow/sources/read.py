@@ -18,6 +18,7 @@ from rayflow.core.ids import labelled_id, prompt_id
 from rayflow.core.options import build
 from rayflow.core.rows import Example, Failure, GivenPrompt, LabelledExample, Prompt
 from rayflow.errors import DataError
+from rayflow.models.chat.episode import episodes_of
 from rayflow.sources import given, limits
 from rayflow.sources.base import (
     BEYOND_LIMITS,
@@ -31,11 +32,12 @@ from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
 from rayflow.sources.files.locate import task_name
 from rayflow.sources.holdout import IN_OTHER_UNIT, Split, SplitKeys, in_range
+from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.metadata import json_value
-from rayflow.sources.options import PromptSource
+from rayflow.sources.options import PromptSource, Role
 from rayflow.sources.prompt_template import fixed_texts
 from rayflow.sources.published import original_questions
-from rayflow.sources.row_reader import GivenReader, Look, RowReader, ignore
+from rayflow.sources.row_reader import FIRST_ROWS, Look, RowReader, ignore
 
 DUPLICATES = {
     Prompt: "duplicate prompt",
@@ -79,7 +81,32 @@ def read(
     rows = _records(source, record, look, IdSet(), Counter() if taken is None else taken, rewrite)
     if record is not GivenPrompt or getattr(build("layout", source.layout), "reads_as_written", False):
         return rows  # a refresh writes its rows grouped
-    return given.grouped(rows)
+    return given.grouped(rows, is_rated=any("reward" in part.paths for part in datasets_of(source)))
+
+
+def has_ratings(source: PromptSource) -> bool:
+    """Whether any response of a log has a reward. It is read up to the first that has."""
+    rows = (
+        row for part in datasets_of(source) for _, row in LogReader(part, ignore) if isinstance(row, Prompt)
+    )
+    return any(episode.reward is not None for row in rows for episode in episodes_of(row.metadata))
+
+
+def is_named_log(source: PromptSource) -> bool:
+    """Whether a source has settings that only a log has."""
+    return any(
+        part.reward_values or part.paths.keys() & {"response", "reward"} for part in datasets_of(source)
+    )
+
+
+def is_rated_log(source: PromptSource) -> bool:
+    """Whether preference data has ratings in place of pairs."""
+    if is_named_log(source):
+        return True
+    for part in datasets_of(source):
+        if any(isinstance(row, Example) and row.pairs for _, row in islice(RowReader(part), FIRST_ROWS)):
+            return False
+    return has_ratings(source)
 
 
 def read_row(row: Mapping[str, Any]) -> Prompt:
@@ -129,7 +156,7 @@ def _records(
             rows = islice(mixed(parts, [part.weight for part in source.mix]), source.limit)
             rows = (_filtered(row, before) for row in rows)
         elif record is GivenPrompt:
-            rows = (_filtered(row, before) for _, row in GivenReader(source, look, prompts_only=True))
+            rows = (_filtered(row, before) for _, row in LogReader(source, look))
         else:
             reader = RowReader(source, look, record is Prompt, labelled=record is LabelledExample)
             rows = _unique(reader, record, seen, before, rewrite)
@@ -171,12 +198,19 @@ def _parts(source: PromptSource) -> list[PromptSource]:
             task=task,
             assistant_turns=part.assistant_turns or source.assistant_turns,
             prompt_template=part.prompt_template or source.prompt_template,
+            columns=_inherited_columns(source, part) | part.columns,
+            reward_values=part.reward_values or source.reward_values,
             split_by=part.split_by or source.split_by,
             target_column=part.target_column or source.target_column,
             reward_column=source.reward_column if part.reward_column is None else part.reward_column,
         )
         for part, task in zip(source.mix, tasks, strict=True)
     ]
+
+
+def _inherited_columns(source: PromptSource, part: PromptSource) -> dict[Role, str]:
+    own = {"target": part.target_column, "reward": part.reward_column}
+    return {role: path for role, path in source.columns.items() if own.get(role) is None}
 
 
 def _inside(source: PromptSource, part: PromptSource, **settings: Any) -> PromptSource:

@@ -17,9 +17,8 @@ from rayflow.core.options import build
 from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Example, Failure, Prompt
 from rayflow.errors import DataError, RayflowError
-from rayflow.models.chat.episode import with_episodes
 from rayflow.redaction import hide
-from rayflow.sources import given, limits
+from rayflow.sources import limits
 from rayflow.sources.base import (
     EMPTY_PROMPT,
     EMPTY_RESPONSE,
@@ -34,7 +33,8 @@ from rayflow.sources.base import (
     RowError,
 )
 from rayflow.sources.columns.canonical import UNREAD, Canonical, canonical
-from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty, standard
+from rayflow.sources.columns.named import NamedColumns, NamedRow
+from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty
 from rayflow.sources.columns.winners import Verdicts
 from rayflow.sources.dedup import (
     normalized,
@@ -45,14 +45,14 @@ from rayflow.sources.files.suffixes import form_of
 from rayflow.sources.holdout import UNIT_COLUMN
 from rayflow.sources.layouts.auto import Auto
 from rayflow.sources.layouts.fields import as_chat, has, refuse_tools_and_images
-from rayflow.sources.layouts.next_turn import next_turns, read_with_calls, turns_of
+from rayflow.sources.layouts.next_turn import next_turns, read_with_calls
 from rayflow.sources.layouts.prompts import parse_prompt
 from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
 from rayflow.sources.metadata import checks_of, json_text, metadata_of
 from rayflow.sources.options import PromptSource
 from rayflow.sources.prompt_template import cell, read_templated
 from rayflow.sources.published import GYM_REQUEST, gym_request, read_published
-from rayflow.sources.tool_conversations import messages_of, uses_tools, without_nulls
+from rayflow.sources.tool_conversations import uses_tools, without_nulls
 from rayflow.storage.paths import as_place
 
 FIRST_ROWS = 1000
@@ -92,10 +92,12 @@ class RowReader:
         self._source, self._look, self._prompts_only, self._of_one = source, look, prompts_only, of_one
         self._layout: Layout = build("layout", source.layout)
         self._own = is_plug_in(self._layout) or getattr(self._layout, "reads_as_written", False)
-        if self._own and source.prompt_template is not None:
-            raise DataError(
-                f"{source.name}: prompt_template cannot be combined with the layout '{source.layout.kind}'."
-            )
+        for setting in ("prompt_template", "columns"):
+            if self._own and getattr(source, setting):
+                raise DataError(
+                    f"{source.name}: {setting} cannot be combined with the layout '{source.layout.kind}'."
+                )
+        self._named = NamedColumns(source, with_reward=False)
         self._has_prompts = False
         self._verdicts = Verdicts()
         self._labelled = labelled
@@ -105,10 +107,11 @@ class RowReader:
         self._split = source.split if as_place(source.path).expanduser().is_file() else None
 
     def __iter__(self) -> Iterator[tuple[str, Any]]:
-        rows = islice(read_rows(self._source), self._source.limit)
+        rows: Iterator[Any] = islice(read_rows(self._source), self._source.limit)
         if not self._own:
+            self._named.check(self._raw_rows())
             first = list(islice(rows, FIRST_ROWS))
-            self._look_ahead([row.values for row in first])
+            self._look_ahead([self._named.apply(row.values) for row in first])
             rows = chain(first, rows)
         path, from_table, is_columnar = None, False, False
         for count, row in enumerate(rows, start=1):
@@ -117,14 +120,16 @@ class RowReader:
                 is_columnar = form_of(row.path.name) in _COLUMNAR
             where = f"{row.path}, row {row.number}"
             try:
-                if self._is_cut(row.values):
-                    values = row.values
+                named = self._named.apply(row.values)
+                if self._is_cut(named):
                     if is_columnar:  # a null column stays, since a reward may ask for it
-                        values = {name: without_nulls(each) for name, each in values.items()}
-                    for each in self._cuts(values, from_table):
-                        yield where, self._with_unit(each, values)
+                        named = self._named.apply(
+                            {name: without_nulls(each) for name, each in row.values.items()}
+                        )
+                    for each in self._cuts(named, from_table):
+                        yield where, self._with_unit(each, row.values)
                 else:
-                    yield where, self._with_unit(self._with_metadata(row.values, from_table), row.values)
+                    yield where, self._with_unit(self._with_metadata(named, from_table), row.values)
             except Exception as error:
                 if not isinstance(error, DataError) and (isinstance(error, RayflowError) or not self._own):
                     raise
@@ -134,6 +139,10 @@ class RowReader:
                     where,
                     Failure(prompt_id=f"row-{count}", reason=reason, detail=f"{where}: {hide(said)}"[:1000]),
                 )
+
+    def _raw_rows(self) -> Iterator[dict[str, Any]]:
+        for row in read_rows(self._source):
+            yield row.values
 
     def _with_unit(self, record: Prompt, row: dict[str, Any]) -> Prompt:
         if self._source.split_by is None:
@@ -145,43 +154,49 @@ class RowReader:
             )
         return replace(record, metadata=json_text(record.columns | {UNIT_COLUMN: unit}))
 
-    def _canonical(self, row: dict[str, Any], chat: bool | None, verdicts: Verdicts) -> Canonical:
-        plain = partial(
-            canonical if self._source.reader_version == 1 else read_published, chat=chat, verdicts=verdicts
-        )
+    def _canonical(self, row: NamedRow, values: dict[str, Any]) -> Canonical:
+        """`values` are the row's, without any that were read already."""
+        read = canonical if self._source.reader_version == 1 else read_published
+        plain = partial(read, chat=self._source.chat, verdicts=self._verdicts)
         template = self._source.prompt_template
-        found = plain(row) if template is None else read_templated(row, template, plain)
-        if self._source.target_column is not None:
-            found.values["target"] = cell(self._source.target_column, row).strip() or None
+        found = plain(values) if template is None else read_templated(values, template, plain)
+        row.restore(found.columns)
+        if "target" in self._named.paths:
+            found.values["target"] = cell(self._named.paths["target"], row.raw).strip() or None
         return found
 
-    def single(self, row: dict[str, Any]) -> Prompt:
+    def single(self, values: dict[str, Any]) -> Prompt:
         """The record of a row that is the whole source."""
+        row = self._named.apply(values)
         self._look_ahead([row])
         return list(self._cuts(row))[-1] if self._is_cut(row) else self._with_metadata(row)
 
-    def _is_cut(self, row: dict[str, Any]) -> bool:
+    def _is_cut(self, row: NamedRow) -> bool:
         """Whether a row is read by `next_turns`. Preferences whose answers are read have a layout of their own."""
         if self._own or self._source.reader_version == 1:
             return False
-        with_tools = _has_tools(row)
+        with_tools = has_tools(row.values)
         if not (self._source.assistant_turns == "each" or with_tools):
             return False
-        values = self._canonical(row, self._source.chat, self._verdicts).values
+        values = self._canonical(row, row.values).values
         if has(values, "chosen", "rejected"):
             return with_tools and self._prompts_only
         return with_tools or not has(values, "responses")
 
-    def _cuts(self, row: dict[str, Any], from_table: bool = False) -> Iterator[Prompt]:
-        self._check_split(row)
-        with_tools = _has_tools(row)
-        canonical = partial(self._canonical, chat=self._source.chat, verdicts=self._verdicts)
-        found, recorded = read_with_calls(row, canonical) if with_tools else (canonical(row), None)
+    def _cuts(self, row: NamedRow, from_table: bool = False) -> Iterator[Prompt]:
+        self._check_split(row.values)
+        with_tools = has_tools(row.values)
+        canonical = partial(self._canonical, row)
+        found, recorded = (
+            read_with_calls(row.values, canonical) if with_tools else (canonical(row.values), None)
+        )
         self._look(found)
-        refuse_tools_and_images(row, "the row", IMAGES)
+        refuse_tools_and_images(row.values, "the row", IMAGES)
         roles, self.checks = found.columns.read, ""
         # Later turns must not reach a reward through the column that holds the whole conversation.
-        rest = {name: value for name, value in row.items() if roles.get(name) not in ("messages", "request")}
+        rest = {
+            name: value for name, value in row.raw.items() if roles.get(name) not in ("messages", "request")
+        }
         turns = "last" if self._of_one else self._source.assistant_turns
         for made in next_turns(found, recorded, turns, with_tools):
             bare = replace(made, metadata="")
@@ -193,28 +208,28 @@ class RowReader:
         if self._split is not None and (split := split_in(row)) not in (None, self._split):
             raise RowError(OTHER_SPLIT, f"is in split '{split}', not '{self._split}'")
 
-    def _with_metadata(self, row: dict[str, Any], from_table: bool = False) -> Prompt:
+    def _with_metadata(self, row: NamedRow, from_table: bool = False) -> Prompt:
         made = (self._with_label if self._labelled else self._record)(row)
-        metadata = metadata_of(row, made, self._roles, source=self._source.task, from_table=from_table)
-        self.checks = checks_of(row, self._roles) if metadata else ""
+        metadata = metadata_of(row.raw, made, self._roles, source=self._source.task, from_table=from_table)
+        self.checks = checks_of(row.raw, self._roles) if metadata else ""
         return made if metadata == made.metadata else replace(made, metadata=metadata)
 
-    def _look_ahead(self, rows: list[dict[str, Any]]) -> None:
+    def _look_ahead(self, rows: list[NamedRow]) -> None:
         """What only several rows can tell: the layout, and whether a row without a prompt lacks it."""
-        self._verdicts.look(rows)
+        self._verdicts.look([row.values for row in rows])
         found = []
         for row in rows:
             with suppress(RowError):  # of the template; the row fails when it is read
-                found.append(self._canonical(row, self._source.chat, self._verdicts).values)
+                found.append(self._canonical(row, row.values).values)
         self._has_prompts = any(has(row, "prompt") or has(row, "messages") for row in found)
         if isinstance(self._layout, Auto):
             self._layout.choose(found)
 
-    def _record(self, row: dict[str, Any]) -> Prompt:
+    def _record(self, row: NamedRow) -> Prompt:
         if self._own:  # which may know what to do with tools and images, and reads the file's own columns
-            return self._taken(self._layout.example(row))
-        self._check_split(row)
-        found = self._canonical(row, self._source.chat, self._verdicts)
+            return self._taken(self._layout.example(row.raw))
+        self._check_split(row.values)
+        found = self._canonical(row, row.values)
         self._look(found)
         self._labels = [name for name, role in found.columns.read.items() if role == "label"]
         values, self._roles = found.values, found.columns.read
@@ -225,9 +240,9 @@ class RowReader:
                 name: "rejected" if role == "target" else role for name, role in self._roles.items()
             }
         of_turns = not self._prompts_only and not self._of_one and is_of_turns(values)
-        refuse_tools_and_images(row, "the row", IMAGES if of_turns else TOOLS_AND_IMAGES)
+        refuse_tools_and_images(row.values, "the row", IMAGES if of_turns else TOOLS_AND_IMAGES)
         if GYM_REQUEST in self._roles:
-            refuse_tools_and_images(gym_request(row), GYM_REQUEST)
+            refuse_tools_and_images(gym_request(row.values), GYM_REQUEST)
         if found.undecided is not None and found.undecided.reason == MULTIPLE_CHOICE:
             raise found.undecided  # what is asked lacks its choices
         is_asked = has(values, "prompt") or has(values, "messages")
@@ -252,7 +267,7 @@ class RowReader:
             )
         return self._taken(made)
 
-    def _with_label(self, row: dict[str, Any]) -> Prompt:
+    def _with_label(self, row: NamedRow) -> Prompt:
         """The record; an answer that is called good or bad is a response instead of a target."""
         try:
             made, score = self._record(row), 1.0
@@ -260,7 +275,8 @@ class RowReader:
             if error.reason != UNDESIRED or not self._labels:
                 raise
             labels = self._labels
-            made, score = self._record({key: each for key, each in row.items() if key not in labels}), 0.0
+            unlabelled = {key: each for key, each in row.raw.items() if key not in labels}
+            made, score = self._record(self._named.apply(unlabelled)), 0.0
             self._labels = labels
         if not self._labels or not isinstance(made, Example) or made.responses or made.target is None:
             return made
@@ -277,61 +293,8 @@ class RowReader:
         return _prompt(made) if self._prompts_only else _checked(made)
 
 
-class GivenReader(RowReader):
-    """Each row as its prompt, with its episodes in the metadata."""
-
-    def _is_cut(self, row: dict[str, Any]) -> bool:
-        return not self._own
-
-    def _cuts(self, row: dict[str, Any], from_table: bool = False) -> Iterator[Prompt]:
-        self._check_split(row)
-        if GYM_REQUEST not in row:  # beside its request, `image` is that of a container
-            refuse_tools_and_images(row, "the row", IMAGES)
-        named, with_tools = self._source.reward_column, _has_tools(row)
-        rewards_at, responses_at = given.reward_column(row, named), given.response_column(row)
-        # An unread `label` or `rating` would be taken for a verdict on the prompt's target.
-        apart = {rewards_at, responses_at, given.reward_column(row, None)}
-        rest = {name: value for name, value in row.items() if name not in apart}
-        found, _ = read_with_calls(
-            rest, partial(self._canonical, chat=self._source.chat, verdicts=self._verdicts)
-        )
-        values, roles = found.values, found.columns.read
-        is_open = GYM_REQUEST in row and not values.get("messages")  # the conversation begins in the response
-        turns = [] if is_open else messages_of(turns_of(values), logged=True)
-        answer = next((name for name, role in roles.items() if role == "target"), "")
-        if (
-            rewards_at
-            and not responses_at
-            and standard(answer) in ("answer", "assistant")
-            and turns[-1]["role"] == "user"
-        ):
-            responses_at, values["target"] = answer, None  # a rated answer is no gold answer
-        for name, role in ((rewards_at, "reward"), (responses_at, "responses")):
-            if name is not None:
-                found.columns.given[name], roles[name] = row[name], role
-        self._look(found)
-        episodes = given.responses_in(row[responses_at], responses_at) if responses_at else []
-        context, episodes = given.parted(turns, episodes)
-        episodes = given.rated(episodes, given.rewards_of(row, rewards_at, named))
-        if with_tools or not isinstance(values.get("prompt"), str) or not all(e.is_plain for e in episodes):
-            values.update(messages=context, prompt=None)
-            has_calls = with_tools or any("tool_calls" in turn for turn in context)
-            made = next(next_turns(found, None, "last", has_calls))
-        else:
-            made = parse_prompt(values)
-        columns = {
-            name: value for name, value in rest.items() if roles.get(name) not in ("messages", "request")
-        }
-        others = metadata_of(
-            columns, replace(made, metadata=""), roles, source=self._source.task, from_table=from_table
-        )
-        merged = json_text(json.loads(others or "{}") | made.columns)
-        if named is False:
-            episodes = [replace(each, reward=None) for each in episodes]
-        yield self._taken(replace(made, metadata=with_episodes(merged, episodes)))
-
-
-def _has_tools(row: dict[str, Any]) -> bool:
+def has_tools(row: dict[str, Any]) -> bool:
+    """Whether a row, or its request, lists or calls tools."""
     return uses_tools(row) or (GYM_REQUEST in row and not is_empty(gym_request(row).get("tools")))
 
 

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-import time
+import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
@@ -15,14 +15,23 @@ from rayflow.core.rows import Example, Failure, Prompt
 from rayflow.models.chat.episode import episodes_of
 from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.columns.canonical import FOR_REWARDS, UNREAD, Canonical
-from rayflow.sources.columns.conversations import TOKEN, is_templated
-from rayflow.sources.columns.names import FOR_VERIFIERS, WRAPPED, is_question_part, standard
+from rayflow.sources.columns.conversations import TOKEN, is_templated, stored_as_text
+from rayflow.sources.columns.names import (
+    ANSWER_TEXT,
+    FOR_VERIFIERS,
+    WRAPPED,
+    first_column,
+    is_question_part,
+    standard,
+)
 from rayflow.sources.files.splits import is_held_out, split_in
 from rayflow.sources.published import FIRST_TURN
 from rayflow.sources.read import DROPPED, OTHER_CHECKS, Look
 
-SECONDS = 10.0
-"""How long a source is read before a run; a larger one is judged by its first rows."""
+MAX_ROWS, _MAX_CHARACTERS = 20_000, 100_000_000
+"""How much of a source is read before a run; a larger one is judged by its first rows."""
+_OPEN_TURN = re.compile(r"\nassistant\s*\Z")
+"""How a rendered prompt ends when it was decoded without its special tokens."""
 _SAMPLES, _FIRST, _COLUMNS = 2, 200, 200
 
 
@@ -45,6 +54,8 @@ class Survey:
         num_texts: usable rows whose prompt is read as it stands, in no chat template.
         num_templated: those that begin as a chat template writes them.
         num_quoting: those that have what looks like a special token in the middle of their text.
+        num_rendered: chats whose user message looks like a chat template's output.
+        num_wrapped: prompts with a logged response that is the JSON of an object around a text.
     """
 
     kinds: Counter[str] = field(default_factory=Counter)
@@ -63,6 +74,8 @@ class Survey:
     num_texts: int = 0
     num_templated: int = 0
     num_quoting: int = 0
+    num_rendered: int = 0
+    num_wrapped: int = 0
     splits: Counter[str] = field(default_factory=Counter)
     turn_keys: set[str] = field(default_factory=set)
     _last: Canonical | None = None
@@ -122,6 +135,9 @@ class Survey:
         self.num_targets += bool(row.target)
         self.num_texts += row.prompt is not None
         self.num_quoting += row.prompt is not None and _quotes_token(row.prompt)
+        if row.prompt is None:
+            self.num_rendered += is_templated(row.question) or bool(_OPEN_TURN.search(row.question))
+        self.num_wrapped += any(_is_wrapped(each.text) for each in episodes_of(row.metadata))
         if len(self.first) < _FIRST:
             self.first.append(row)
         answers = [row.target or ""]
@@ -224,6 +240,17 @@ class Survey:
                 "token will encode it as one. To keep it as text, set chat: true next to path, or write the "
                 "prompts as messages."
             )
+        if self.num_rendered:
+            told.append(
+                f"A chat template seems to have rendered the user message of {count(self.num_rendered, 'prompt')}, "
+                "which would get a second template. Export the messages. If the text has the model's own special "
+                "tokens, set chat: false next to path."
+            )
+        if self.num_wrapped:
+            told.append(
+                f"The responses to {count(self.num_wrapped, 'prompt')} are JSON objects, and are trained as JSON. If "
+                "the response is one of their keys, give its path as columns.response next to path."
+            )
         if 0 < self.num_texts < self.num_usable:
             told.append(
                 f"{count(self.num_texts, 'prompt')} of {self.num_usable:,} are plain text, and the others are "
@@ -234,19 +261,22 @@ class Survey:
 
 
 def survey(
-    rows: Callable[[Look], Iterable[Prompt | Failure]], seconds: float = SECONDS, hopeless: int = 10_000
+    rows: Callable[[Look], Iterable[Prompt | Failure]], max_rows: int = MAX_ROWS, hopeless: int = 10_000
 ) -> Survey:
-    """Read a source as far as there is time.
+    """Read a source's first rows.
 
     Args:
         rows: gives its rows, and tells what it is given of each (see `sources.read.read`).
-        seconds: after which to stop.
+        max_rows: after which to stop, once a row could be used.
         hopeless: rows refused after which to stop if none could be used.
     """
-    found, end = Survey(), time.monotonic() + seconds
-    for row in rows(found.look):
+    found, characters = Survey(), 0
+    for number, row in enumerate(rows(found.look), start=1):
         found.add(row)
-        if time.monotonic() > end or (found.num_refused >= hopeless and not found.kinds):
+        if isinstance(row, Prompt):
+            characters += len(row.text) + len(row.metadata)
+        has_enough = number >= max_rows or characters > _MAX_CHARACTERS
+        if has_enough if found.kinds else found.num_refused >= hopeless:
             found.is_whole = False
             break
     return found
@@ -255,6 +285,12 @@ def survey(
 def _quotes_token(text: str) -> bool:
     """Whether a text has such a token, but does not begin with one as what a chat template has written."""
     return TOKEN.search(text) is not None and not is_templated(text)
+
+
+def _is_wrapped(response: str) -> bool:
+    value = stored_as_text(response)
+    keys = (*ANSWER_TEXT, "message", "candidates", "generations", "kwargs", "body")
+    return isinstance(value, dict) and first_column(value, keys) is not None
 
 
 def _kind(row: Prompt) -> str:

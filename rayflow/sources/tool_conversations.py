@@ -23,8 +23,10 @@ from rayflow.models.chat.tool_use import calls_in
 from rayflow.sources.base import TOOLS_OR_IMAGES, WRONG_TYPE, RowError
 from rayflow.sources.columns.conversations import conversation, stored_as_text, text_of
 from rayflow.sources.columns.names import IMAGES, KNOWN, WRAPPED, is_empty, standard
+from rayflow.sources.columns.paths import decoded
 from rayflow.sources.columns.winners import is_good
 from rayflow.sources.layouts.fields import ROLES, refuse_tools_and_images, text
+from rayflow.sources.logs.turn_notes import TRACE, TRUNCATED, is_truncated, trace_of
 
 Turn = dict[str, Any]
 
@@ -91,10 +93,10 @@ def tools_of(value: Any) -> list[dict[str, Any]]:
     Raises:
         RowError: the value is no list of named functions.
     """
-    listed = [] if is_empty(value) else _decoded(value)
+    listed = [] if is_empty(value) else decoded(value)
     tools = []
     for tool in listed if isinstance(listed, list) else [listed]:
-        tool = _decoded(tool)
+        tool = decoded(tool)
         function = (tool.get("function") or tool) if isinstance(tool, dict) else None
         if not isinstance(function, dict) or not isinstance(function.get("name"), str):
             raise RowError(WRONG_TYPE, "'tools' must be a list of functions, each an object with its 'name'")
@@ -104,7 +106,7 @@ def tools_of(value: Any) -> list[dict[str, Any]]:
             if key != "type" and each is not None
         }
         if "parameters" in definition:
-            definition["parameters"] = _object_schema(_decoded(definition["parameters"]))
+            definition["parameters"] = _object_schema(decoded(definition["parameters"]))
         tools.append({"type": "function", "function": definition})
     return tools
 
@@ -127,7 +129,7 @@ def _object_schema(parameters: Any) -> Any:
 
 def recorded_turn(value: Any) -> ParsedTurn | None:
     """The assistant's turn in a column of calls or of one message; None if the column holds something else."""
-    items = _decoded(value)
+    items = decoded(value)
     items = items if isinstance(items, list) else [items]
     if not items or not all(isinstance(each, dict) for each in items):
         return None
@@ -142,12 +144,12 @@ def messages_of(value: Any, logged: bool = False) -> list[Turn]:
     """The turns as chat templates read them. Consecutive turns of the assistant are one, and calls get new ids.
 
     A turn that is marked as nothing to learn keeps `weight: 0`. In `logged` turns, text with a broken call stays
-    text: it is what a model wrote in an episode that failed.
+    text: it is what a model wrote in an episode that failed. They also keep their `TRACE` and `TRUNCATED`.
 
     Raises:
         RowError: a turn cannot be read, or has images.
     """
-    given = _decoded(value)
+    given = decoded(value)
     turns = conversation([_from_responses_api(each) for each in given] if isinstance(given, list) else given)
     if turns is None:
         raise RowError(
@@ -176,9 +178,16 @@ def messages_of(value: Any, logged: bool = False) -> list[Turn]:
             calls = []
         if any(turn.get(key) is not None and is_good(turn[key]) is False for key in _LEARNED):
             message["weight"] = 0
+        if logged and (trace := trace_of(turn)):
+            message[TRACE] = text(trace, "reasoning")
+        if logged and is_truncated(turn):
+            message[TRUNCATED] = True
         if messages and messages[-1]["role"] == "assistant":
             before = messages.pop()
             texts = filter(None, (before["content"], message["content"]))
+            if TRACE in before and message.get(TRACE, before[TRACE]) != before[TRACE]:
+                message[TRACE] = f"{before[TRACE]}\n{message[TRACE]}"
+            before.pop(TRUNCATED, None)  # it was continued
             message = {**before, **message, "content": "\n".join(texts)}
         else:
             unanswered.clear()
@@ -205,23 +214,18 @@ def cuts(messages: list[Turn], each: bool) -> Iterator[tuple[list[Turn], ParsedT
             yield context[:index], recorded
 
 
-def _decoded(value: Any) -> Any:
-    found = stored_as_text(value) if isinstance(value, str) else None
-    return value if found is None else found
-
-
 def _call(value: Any) -> ToolCall:
     try:
-        return call_of(_decoded(value))
+        return call_of(decoded(value))
     except MalformedCallError as error:
         raise RowError(MALFORMED_CALL, str(error)) from None
 
 
 def _content_and_calls(content: str, turn: Turn) -> tuple[str, list[tuple[Any, ToolCall]]]:
     """An assistant's text, and its calls with the ids that the data gives them."""
-    given = _decoded(next((turn[key] for key in _CALL_KEYS if not is_empty(turn.get(key))), []))
+    given = decoded(next((turn[key] for key in _CALL_KEYS if not is_empty(turn.get(key))), []))
     if given:
-        listed = [_decoded(each) for each in (given if isinstance(given, list) else [given])]
+        listed = [decoded(each) for each in (given if isinstance(given, list) else [given])]
         calls = [_call(each) for each in listed]
         return content, [(each.get("id"), call) for each, call in zip(listed, calls, strict=True)]
     # Less strict than the verifier: datasets also have Python's notation between the tags, and arguments as text.
@@ -257,7 +261,19 @@ def _from_responses_api(item: Any) -> Any:
         return {"role": "assistant", "content": "", "tool_calls": [{**item, "id": item.get("call_id")}]}
     if kind == "function_call_output":
         return {"role": "tool", "content": item.get("output"), "tool_call_id": item.get("call_id")}
-    return {"role": "assistant", "content": ""} if kind == "reasoning" else item
+    if kind == "reasoning":
+        return {"role": "assistant", "content": "", TRACE: _reasoning_text(item)}
+    return item
+
+
+def _reasoning_text(item: dict[str, Any]) -> Any:
+    """The trace of a reasoning item or a thinking block."""
+    parts = next(
+        (item[key] for key in ("thinking", "reasoning", "text", "content", "summary") if item.get(key)), ""
+    )
+    if not isinstance(parts, list):
+        return parts
+    return "\n".join(str(part.get("text") or "") for part in parts if isinstance(part, dict))
 
 
 def _from_blocks(turn: Turn) -> Iterator[Turn]:
@@ -266,14 +282,19 @@ def _from_blocks(turn: Turn) -> Iterator[Turn]:
     if not isinstance(blocks, list) or turn["role"] == "tool":
         yield turn
         return
+    assistant = {"role": "assistant", "content": "", TRUNCATED: is_truncated(turn)}
+    if not blocks:
+        yield turn
     for block in blocks:
         kind = block.get("type", "text") if isinstance(block, dict) else "text"
         if kind == "tool_use":
-            yield {"role": "assistant", "content": "", "tool_calls": [block]}
+            yield assistant | {"tool_calls": [block]}
         elif kind == "tool_result":
             result = text_of(block.get("content"))
             yield {"role": "tool", "content": result, "tool_call_id": block.get("tool_use_id")}
-        elif kind == "text":
+        elif kind in ("text", "output_text"):
             yield {**turn, "content": text_of([block])}
-        elif kind not in ("thinking", "redacted_thinking"):
+        elif kind in ("thinking", "reasoning"):
+            yield assistant | {TRACE: _reasoning_text(block)}
+        elif kind != "redacted_thinking":
             raise RowError(TOOLS_OR_IMAGES, f"a turn has a block of type '{kind}', which is not supported")

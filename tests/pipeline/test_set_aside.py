@@ -30,7 +30,9 @@ def set_aside(tmp_path, model, rows, **settings):
         }
     )
     plan, said = build_run_plan(config), io.StringIO()
-    Pipeline(plan, LocalRunner(config.compute), Console(file=said, width=200)).run(only=["prompts", "valid-prompts"])
+    Pipeline(plan, LocalRunner(config.compute), Console(file=said, width=200)).run(
+        only=["prompts", "valid-prompts"]
+    )
     return read_rows([plan.artifacts["valid-prompts"]], 0, Prompt), said.getvalue()
 
 

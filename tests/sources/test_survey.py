@@ -48,7 +48,7 @@ def test_the_first_usable_rows_are_kept_as_samples(tmp_path: Path) -> None:
 def test_a_long_source_is_judged_by_its_beginning(tmp_path: Path) -> None:
     path = tmp_path / "rows.jsonl"
     path.write_text("".join(json.dumps({"prompt": f"{ASKED} {i}"}) + "\n" for i in range(20)))
-    found = survey(lambda look: read(PromptSource(path=str(path)), look=look), seconds=0)
+    found = survey(lambda look: read(PromptSource(path=str(path)), look=look), max_rows=1)
     assert not found.is_whole and "among the first 1 (only these were checked)" in found.sentences()[0]
 
 

@@ -1,5 +1,6 @@
 """What 1720bd38 was the first release to store: searches, a project of `init --data`, and a table of rated logs."""
 
+import json
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ from transformers import AutoModelForCausalLM
 
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.sources.logs.ratings import reward_column
 from tests.stored.conftest import since
 from tests.stored.make import DAYS, INIT, SMALL_TICKETS
 from tests.stored.test_folders import assert_all_stored, holds
@@ -72,3 +74,18 @@ def test_a_table_of_rated_logs_joins_the_next_days_responses_to_its_own(user):
             set(zip(each["responses"], each["rewards"], strict=True)) for each in (row, new[key])
         )
         assert before <= after
+
+
+def test_a_corrected_day_replaces_its_ratings_in_a_table_of_rated_logs(user):
+    path = Path(f"rated-{DAYS[0]}.jsonl")
+    rows = [json.loads(line) for line in path.read_text().splitlines()]
+    column = reward_column(rows[0])
+    path.write_text("".join(json.dumps(row | {column: row[column] + 100}) + "\n" for row in rows))
+    user.calls("refresh", "rated.yaml", "--date", DAYS[0], "--recompute")
+    folder = RefreshFolder.open(Path("runs/rated"))
+    table = [
+        row for batch in PreferenceTable(folder.table).batches(folder.latest) for row in batch.to_pylist()
+    ]
+    assert sorted(len(row["responses"]) for row in table) == [2, 2, 4, 4]
+    corrected = [reward for row in table for reward in row["rewards"] if reward > 20]
+    assert sorted(corrected) == sorted(row[column] + 100 for row in rows)

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Any
 
 from rayflow.models.chat.tool_calls import ParsedTurn
 from rayflow.models.chat.tool_use import calls_in
 
 EPISODES_COLUMN = "__episodes__"
+_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 
 
 @dataclass(frozen=True)
@@ -22,9 +23,10 @@ class Episode:
 
     Attributes:
         turns: as chat templates read them. The first and the last are the assistant's.
-        reward: the data's own; None without one.
+        reward: the mean of the data's ratings; None without one.
         truncated: whether the last turn was cut at a token limit.
         prompt_token_ids, token_ids: as the server logged them; tokens that the model only read are `~id`.
+        votes: by day, the sum of its ratings as a decimal text, and their number. None for one undated rating.
     """
 
     turns: list[dict[str, Any]]
@@ -32,6 +34,14 @@ class Episode:
     truncated: bool = False
     prompt_token_ids: list[int] | None = None
     token_ids: list[int] | None = None
+    votes: dict[str, tuple[str, int]] | None = None
+
+    def to_dict(self) -> dict[str, Any]:
+        """As JSON values. Stored tables have hashed episodes without the key `votes`."""
+        values = dict(vars(self))
+        if self.votes is None:
+            del values["votes"]
+        return values
 
     @property
     def is_plain(self) -> bool:
@@ -41,6 +51,8 @@ class Episode:
     @property
     def text(self) -> str:
         """What a reward and a person read: the one turn, or every turn after its role."""
+        if self.is_plain:
+            return self.turns[0]["content"]
         texts = [ParsedTurn(turn["content"], calls_in(turn)).text() for turn in self.turns]
         if len(texts) == 1:
             return texts[0]
@@ -56,8 +68,8 @@ def episodes_of(metadata: str | None) -> list[Episode]:
 
 def with_episodes(metadata: str | None, episodes: Iterable[Episode]) -> str:
     """The metadata with these episodes in place of its own."""
-    columns = json.loads(metadata or "{}")
-    columns[EPISODES_COLUMN] = [asdict(each) for each in episodes]
+    columns = json.loads(metadata) if metadata else {}
+    columns[EPISODES_COLUMN] = [each.to_dict() for each in episodes]
     if not columns[EPISODES_COLUMN]:
         del columns[EPISODES_COLUMN]
-    return json.dumps(columns, ensure_ascii=False, separators=(",", ":")) if columns else ""
+    return _encode(columns) if columns else ""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -17,7 +19,7 @@ from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.formatting import count
 from rayflow.core.options import build
 from rayflow.core.rows import SOURCE_COLUMN, Example, GivenPrompt, Prompt
-from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError
+from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError, RewardError
 from rayflow.models.chat.episode import episodes_of
 from rayflow.models.chat.multi_turn import SeveralTurns, as_read
 from rayflow.models.chat.template import (
@@ -37,15 +39,19 @@ from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.drift import BundledPromptStage
 from rayflow.pipeline.stages.encode import GivenStage
 from rayflow.pipeline.stages.prompts import PromptStage, no_prompts
+from rayflow.pipeline.stages.reward_model import pair_encoder
 from rayflow.rewards.base import reward_needs
+from rayflow.rewards.classifier.input_encoder import InputEncoder
 from rayflow.sources.columns.canonical import ABOUT, FOR_REWARDS, REPEATED, UNREAD
-from rayflow.sources.files.locate import doubts, task_name
-from rayflow.sources.read import read
+from rayflow.sources.files.locate import doubts, read_rows, task_name
+from rayflow.sources.read import datasets_of, has_ratings, is_named_log, read
 from rayflow.sources.survey import Survey, survey
 from rayflow.storage.artifact import Artifact
 
 MAX_REFUSED = 10_000
 """Rows of a source that may be refused before the first usable one: a large file is not read to its end."""
+LOG_ROWS = 2_000
+"""Rows of a log that are checked before a run."""
 _LONGEST = 600
 """Characters of a text that are shown."""
 
@@ -112,7 +118,7 @@ class Looked:
 
 
 def look_at(plan: Plan) -> list[Looked]:
-    """Read every source that is not stored as it is now, as far as there is time: some are read after hours of work.
+    """Read the first rows of every source that is not stored as it is now: some are read after hours of work.
 
     Raises:
         DataError: none of a source's rows can be used, or none of its first ones; or a file cannot be read.
@@ -140,9 +146,9 @@ def look_at(plan: Plan) -> list[Looked]:
                 found.append(replace(looked, stale=name))
             continue
         if not seen.kinds:
-            example = next((seen.examples[reason] for reason in seen.refused), "")
+            example = next((seen.examples[reason] for reason in (*seen.refused, *seen.dropped)), "")
             where = "" if seen.is_whole else f" in its first {seen.num_rows:,} rows"
-            raise no_prompts(stage.source, seen.num_refused, example, where)
+            raise no_prompts(stage.source, seen.num_rows, example, where)
         if name == "prompts" and isinstance(plan.config, RunConfig):
             looked = replace(
                 looked, doubts=(*short_responses(plan.config, seen.first), *ignored_ratings(plan, seen))
@@ -190,11 +196,27 @@ def _has_metadata(prompts: Artifact) -> bool:
 
 
 def surveyed(stage: PromptStage | GivenStage) -> Survey:
-    """What a stage will read of its source, as far as there is time."""
+    """What a stage will read of its source, by its first rows."""
     key = (stage.source.model_dump_json(), type(stage), repr(stage.identity()), MAX_REFUSED)
     if key not in _seen:
-        _seen[key] = survey(stage.read, hopeless=MAX_REFUSED)
+        _seen[key] = _survey(stage)
     return _seen[key]
+
+
+def _survey(stage: PromptStage | GivenStage) -> Survey:
+    """A log is grouped before it gives a row, so its beginning is tried alone first."""
+    if isinstance(stage, PromptStage) and stage.is_grouped and _is_longer(stage.source, LOG_ROWS):
+        beginning = replace(stage, source=stage.source.model_copy(update={"limit": LOG_ROWS}))
+        with suppress(DataError):  # a real fault is raised again below
+            seen = survey(beginning.read)
+            if seen.kinds or seen.num_refused >= LOG_ROWS:
+                return replace(seen, is_whole=False)
+    return survey(stage.read, hopeless=MAX_REFUSED)
+
+
+def _is_longer(source: PromptSource, num_rows: int) -> bool:
+    rows = (row for part in datasets_of(source) for row in islice(read_rows(part), part.limit))
+    return next(islice(rows, num_rows, source.limit), None) is not None
 
 
 def explain(source: PromptSource, model: str | None, console: Console) -> None:
@@ -208,7 +230,8 @@ def explain(source: PromptSource, model: str | None, console: Console) -> None:
     Raises:
         DataError: a file cannot be read, or has no usable row.
     """
-    found = survey(lambda look: read(source, look=look))
+    record = GivenPrompt if is_named_log(source) else Example
+    found = _survey(PromptStage(name="prompts", source=source, shard_size=1, writes=record))
     looked = Looked(source, found, "" if model is None else resolve_model(model), ChatOptions())
     print_columns(found, console)
     _say(found.sentences(), console)
@@ -216,6 +239,15 @@ def explain(source: PromptSource, model: str | None, console: Console) -> None:
     print_warnings([looked], console)
     if not found.kinds:
         raise DataError(f"{source.name} has no usable row.")
+
+
+def print_large_source(plan: Plan, console: Console) -> None:
+    """A first line about large training data, before the checks of the model take their seconds."""
+    stage = plan.stages.get("prompts")
+    if isinstance(stage, PromptStage) and not plan.artifacts["prompts"].committed:
+        seen = surveyed(stage)
+        if not seen.is_whole:
+            _say([f"{stage.source.name}: {seen.sentences()[0]}"], console)
 
 
 def print_warnings(looked: Sequence[Looked], console: Console) -> None:
@@ -243,16 +275,20 @@ def unreadable(looked: Looked) -> list[str]:
     rows, reasons = looked.survey.first, []
     try:
         tokenizer, context = load_tokenizer(looked.model), context_length(looked.model)
+        pairs = pair_encoder(looked.model, tokenizer)
     except ModelError:
         return []  # said where rows are shown
     for row in rows:
         try:
+            if pairs is not None:
+                _pair_ids(pairs, row)
+                continue
             fits = fit(*_token_ids(tokenizer, row, looked.chat), context)
         except (DataError, ModelError) as error:
             reasons.append(str(error))
         else:
             reasons += [] if fits else [fits.detail]
-    notes = tokenization_notes(tokenizer, rows, looked.chat)
+    notes = tokenization_notes(tokenizer, rows, looked.chat) if pairs is None else []
     if not reasons:
         return notes
     return [
@@ -296,14 +332,15 @@ def print_samples(samples: Sequence[Prompt], model: str | None, chat: ChatOption
         chat: how the model is shown them.
         console: for the person who asks.
     """
-    tokenizer = None
+    tokenizer = pairs = None
     if model is not None:
         try:
             tokenizer = load_tokenizer(model)
+            pairs = pair_encoder(model, tokenizer)
         except ModelError as error:
             console.print(f"  {error}", markup=False, soft_wrap=True)
     for number, row in enumerate(samples, start=1):
-        for name, text in _as_written(row) if tokenizer is None else _as_read(tokenizer, row, chat):
+        for name, text in _as_written(row) if tokenizer is None else _as_read(tokenizer, row, chat, pairs):
             console.print(f"  {number}  {name:<9} {_shown(text)}", markup=False, soft_wrap=True)
         for episode in episodes_of(row.metadata)[:2]:
             reward = "" if episode.reward is None else f"(reward {episode.reward:g}) "
@@ -327,13 +364,17 @@ def _answers(row: Prompt) -> list[tuple[str, str]]:
     return [*found, ("target", row.target)] if row.target else found
 
 
-def _as_read(tokenizer: Any, row: Prompt, chat: ChatOptions) -> list[tuple[str, str]]:
+def _as_read(
+    tokenizer: Any, row: Prompt, chat: ChatOptions, pairs: InputEncoder | None
+) -> list[tuple[str, str]]:
     """The same with what the model's chat template writes around them."""
 
     def decoded(ids: Any) -> str:
         return tokenizer.decode(ids, skip_special_tokens=False, clean_up_tokenization_spaces=False)
 
     try:
+        if pairs is not None:
+            return [(name, decoded(each)) for name, each in _pair_ids(pairs, row)]
         prompt, ids = _token_ids(tokenizer, row, chat)
     except (DataError, ModelError) as error:
         return [("cannot be read", str(error))]
@@ -343,6 +384,20 @@ def _as_read(tokenizer: Any, row: Prompt, chat: ChatOptions) -> list[tuple[str, 
         ("prompt", decoded(prompt)),
         *((name, decoded(each)) for (name, _), each in zip(_answers(row), ids, strict=False)),
     ]
+
+
+def _pair_ids(pairs: InputEncoder, row: Prompt) -> list[tuple[str, Sequence[int]]]:
+    """What an encoder reads for each answer.
+
+    Raises:
+        DataError: the prompt with an answer is too long.
+    """
+    answers = _answers(row) or [("prompt", "")]
+    try:
+        encoded = pairs.encode(row, [(text, True) for _, text in answers])
+    except RewardError:
+        raise DataError(f"a prompt with its response has more than {pairs.max_length} tokens") from None
+    return [(name, ids) for (name, _), ids in zip(answers, encoded.input_ids, strict=True)]
 
 
 def _token_ids(tokenizer: Any, row: Prompt, chat: ChatOptions) -> tuple[np.ndarray, Sequence[np.ndarray]]:
@@ -412,11 +467,11 @@ def _check_learned(config: RunConfig, method: Method) -> None:
             f"source: targets learns from targets, and no row of {path} has a 'target'. Give prompts.train.path rows "
             "with targets, or set source: sampled or direct."
         )
-    if config.source == "given" and method.is_scored and config.reward is None:
-        first = next(
-            (row for row in read(config.prompts.train, GivenPrompt) if isinstance(row, Prompt)), None
-        )
-        if first is not None and episodes_of(first.metadata)[0].reward is None:
+    needs_ratings = config.source == "given" and method.is_scored and config.reward is None
+    if needs_ratings and not has_ratings(config.prompts.train):
+        beginning = config.prompts.train.model_copy(update={"limit": LOG_ROWS})
+        first = next((row for row in read(beginning, GivenPrompt) if isinstance(row, Prompt)), None)
+        if first is not None:
             columns = ", ".join(name for name in first.columns if not name.startswith("__")) or "no other"
             raise ConfigError(
                 f"No response in {path} has a reward. Name its column with reward_column next to path; the rows have "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rayflow.config import RunConfig
 from rayflow.pipeline.plan import Plan
-from rayflow.sources.given import reward_column
+from rayflow.sources.logs.ratings import reward_column
 from rayflow.sources.survey import Survey
 
 
@@ -12,7 +12,7 @@ def ignored_ratings(plan: Plan, seen: Survey) -> list[str]:
     """A warning that names `source: given`."""
     config, method = plan.config, plan.method
     assert isinstance(config, RunConfig) and method is not None
-    column = reward_column(dict.fromkeys(seen.columns), None)
+    column = reward_column({name: None for name, uses in seen.columns.items() if not uses["target"]})
     if column is None or config.source == "given" or set(seen.columns[column]) == {"label"}:
         return []
     if config.source == "direct":

@@ -11,6 +11,7 @@ import numpy as np
 
 from rayflow.core.options import build
 from rayflow.core.rows import (
+    THINKING,
     Candidates,
     Criteria,
     Example,
@@ -35,6 +36,7 @@ from rayflow.pipeline.stages.encode import EncodeStage
 from rayflow.pipeline.stages.rubric import judges_in
 from rayflow.pipeline.stages.score import GivenScoreStage
 from rayflow.rewards.base import reward_needs
+from rayflow.sources.given import merged
 
 _QUOTED = 40
 """Characters of the user's message that logged token ids must decode to."""
@@ -46,7 +48,7 @@ class _Encoded:
     token_ids: np.ndarray
     answer: str
     finish_reason: str
-    reward: float
+    episode: Episode
     thought: str = ""
     thought_tokens: int = 0
 
@@ -78,7 +80,7 @@ class EpisodeStage(EncodeStage):
     def is_plain(self, row: Any) -> bool:
         """See `EncodeStage`."""
         return any(
-            super(EpisodeStage, self).is_plain(_example(row, each)) for each in episodes_of(row.metadata)
+            super(EpisodeStage, self).is_plain(_example(row, [each])) for each in episodes_of(row.metadata)
         )
 
     async def process(self, rows: Sequence[Any]) -> Sequence[Any]:
@@ -87,9 +89,9 @@ class EpisodeStage(EncodeStage):
 
     def _group(self, row: Prompt) -> Row | Failure:
         bare = replace(row, metadata=with_episodes(row.metadata, ()))
-        outcomes = [self._episode(bare, each) for each in episodes_of(row.metadata)]
+        outcomes = self._episodes(bare, episodes_of(row.metadata))
         failures = [each for each in outcomes if isinstance(each, Failure)]
-        kept = [each for each in outcomes if isinstance(each, _Encoded)]
+        kept = _distinct([each for each in outcomes if isinstance(each, _Encoded)])
         if not kept:
             return failures[0]
         # Logged prompts may differ, as by a date in the template. What they do not share goes before the response.
@@ -104,7 +106,7 @@ class EpisodeStage(EncodeStage):
             "token_ids": tuple(np.concatenate([~each.prompt_ids[shared:], each.token_ids]) for each in kept),
             "logprobs": np.full(len(kept), np.nan, np.float32),
             "finish_reasons": tuple(each.finish_reason for each in kept),
-            "rewards": np.array([each.reward for each in kept]),
+            "rewards": np.array([each.episode.reward for each in kept], np.float64),
             "omitted": tuple(each.reason for each in failures),
         }
         if self.chat.thoughts:
@@ -113,16 +115,35 @@ class EpisodeStage(EncodeStage):
         record: Any = self.writes
         return record(prompt_id=row.prompt_id, seed=0, **columns)
 
+    def _episodes(self, row: Prompt, episodes: list[Episode]) -> Sequence[_Encoded | Failure]:
+        """Texts are encoded together, which tokenizes their prompt once. If that fails, each shows its own fault."""
+        if len(episodes) > 1 and all(each.is_plain and each.token_ids is None for each in episodes):
+            together = self._texts(row, episodes)
+            if not isinstance(together, Failure) and all(each.finish_reason != THINKING for each in together):
+                return together
+        return [self._episode(row, each) for each in episodes]
+
+    def _texts(self, row: Prompt, episodes: list[Episode]) -> list[_Encoded] | Failure:
+        made: Any = self._one(_example(row, [self._trained(each) for each in episodes]))
+        if isinstance(made, Failure):
+            return made
+        encoded = []
+        for i, episode in enumerate(episodes):
+            thought = (made.thoughts[i], int(made.thought_tokens[i])) if self.chat.thoughts else ()
+            said = made.responses[i], made.finish_reasons[i]
+            encoded.append(_Encoded(made.prompt_token_ids, made.token_ids[i], *said, episode, *thought))
+        return encoded
+
+    def _trained(self, episode: Episode) -> Episode:
+        return replace(episode, turns=[self._without_trace(turn) for turn in episode.turns])
+
     def _episode(self, row: Prompt, episode: Episode) -> _Encoded | Failure:
-        reward = np.nan if episode.reward is None else episode.reward
-        trained = replace(episode, turns=[self._without_trace(turn) for turn in episode.turns])
         if episode.is_plain and episode.token_ids is None:
-            made: Any = self._one(_example(row, trained))
-            if isinstance(made, Failure):
-                return made
-            thought = (made.thoughts[0], int(made.thought_tokens[0])) if self.chat.thoughts else ()
-            said = made.responses[0], made.finish_reasons[0]
-            return _Encoded(made.prompt_token_ids, made.token_ids[0], *said, reward, *thought)
+            alone = self._texts(row, [episode])
+            return alone if isinstance(alone, Failure) else alone[0]
+        trained = self._trained(episode)
+        if detail := self._oversized([trained.text]):
+            return failure_of(row.prompt_id, "response longer than the context", detail)
         try:
             prompt_ids, ids = (
                 self._logged(row, episode) if episode.token_ids else self._templated(row, trained)
@@ -131,13 +152,14 @@ class EpisodeStage(EncodeStage):
             return failure_of(row.prompt_id, "response cannot be encoded", error)
         if not (fitting := fit(prompt_ids, (ids,), self._context)):
             return failure_of(row.prompt_id, "response longer than the context", fitting.detail)
-        return _Encoded(prompt_ids, ids, episode.text, "length" if episode.truncated else "stop", reward)
+        return _Encoded(prompt_ids, ids, episode.text, "length" if episode.truncated else "stop", episode)
 
     def _without_trace(self, turn: dict[str, Any]) -> dict[str, Any]:
         """A reasoning trace stays for a policy whose chat template knows its markers."""
         for markers in self.chat.thoughts if turn["role"] == "assistant" and self.thoughts != "keep" else ():
-            is_known = self.thoughts == "auto" and markers.closed in str(self._tokenizer.chat_template)
-            if not is_known and turn["content"].lstrip().startswith(markers.opened):
+            if not turn["content"].lstrip().startswith(markers.opened):
+                continue
+            if self.thoughts != "auto" or markers.closed not in str(self._tokenizer.chat_template):
                 _, closed, answer = turn["content"].partition(markers.closed)
                 return turn | {"content": answer.lstrip()} if closed else turn
         return turn
@@ -163,11 +185,26 @@ class EpisodeStage(EncodeStage):
         return prompt_ids, ids
 
 
-def _example(row: Prompt, episode: Episode) -> Example:
-    reasons = ("length" if episode.truncated else "stop",)
+def _example(row: Prompt, episodes: Sequence[Episode]) -> Example:
     return Example(
-        **vars(row), responses=(episode.text,), finish_reasons=reasons, pairs=(), rewards=np.zeros(1)
+        **vars(row),
+        responses=tuple(each.text for each in episodes),
+        finish_reasons=tuple("length" if each.truncated else "stop" for each in episodes),
+        pairs=(),
+        rewards=np.zeros(len(episodes)),
     )
+
+
+def _distinct(encoded: list[_Encoded]) -> list[_Encoded]:
+    """Responses with the same tokens are one, as two are that differed only in a dropped reasoning trace."""
+    by_tokens: dict[bytes, _Encoded] = {}
+    for each in encoded:
+        key = each.token_ids.tobytes()
+        first = by_tokens.get(key)
+        by_tokens[key] = (
+            each if first is None else replace(first, episode=merged(first.episode, each.episode))
+        )
+    return list(by_tokens.values())
 
 
 class EpisodeScoreStage(GivenScoreStage):

@@ -8,14 +8,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, count
 from typing import Any
+
+from rich.console import Console
 
 from rayflow.config import PromptSource
 from rayflow.core.rows import Example, Failure, GivenPrompt, LabelledExample, Prompt
 from rayflow.core.schema import to_table
 from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.stages.base import StageContext, WholeStage
+from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.runtime.threads import ahead
 from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.files.locate import source_digest
@@ -32,6 +35,7 @@ _FINGERPRINTED = {
 """What stands for a record type in a fingerprint, whatever the class is called."""
 SOURCES = "sources"
 """What the manifest calls the numbers of rows that were taken of each source of a mix."""
+_FIRST_PROGRESS = 5_000
 MAX_FAILURES = 10_000
 """Refused rows that one shard's marker may hold; a file with very many of them in a row gets emptier shards."""
 
@@ -58,6 +62,11 @@ class PromptStage(WholeStage):
         span = {} if self.span is None else {"range": list(self.span)}
         return {**source_identity(self.source), "rows": _FINGERPRINTED[self.writes], **span}
 
+    @property
+    def is_grouped(self) -> bool:
+        """Whether the whole source is read before the first row is known."""
+        return self.writes is GivenPrompt
+
     def read(self, look: Look = ignore, taken: Counter[str] | None = None) -> Iterator[Prompt | Failure]:
         """The rows of the source, in order; one that cannot be used is a `Failure` (see `sources.read.read`)."""
         if self.span is None:
@@ -78,6 +87,7 @@ class PromptStage(WholeStage):
             if index == stop:
                 return
 
+    @rare_garbage_collection()
     def run(self, context: StageContext) -> dict[str, Any]:
         """Write the shards one by one; run again, it writes those that are missing.
 
@@ -119,16 +129,16 @@ class PromptStage(WholeStage):
                     f"{self.name}."
                 )
 
-        shards = self._shards(size, taken, reasons)
+        shards = self._shards(size, _progress(context.console, self.name), taken, reasons)
         first = iter([next(shards)])  # a file without prompts begins nothing; an iterator lets go of the rows
         artifact.begin(context.identity, num_shards=None, shard_size=size)
         return sum(1 for _ in ahead(write, enumerate(chain(first, shards)), width_of(artifact.folder)))
 
     def _shards(
-        self, size: int, taken: Counter[str], reasons: Counter[str]
+        self, size: int, look: Look, taken: Counter[str], reasons: Counter[str]
     ) -> Iterator[tuple[list[Prompt], list[Failure]]]:
         num_rows, num_failures, example = 0, 0, ""
-        for rows, failures in shards_of(self.read(taken=taken), size):
+        for rows, failures in shards_of(self.read(look, taken), size):
             num_rows, num_failures = num_rows + len(rows), num_failures + len(failures)
             reasons.update(failure.reason for failure in failures)
             example = example or (failures[0].detail if failures else "")
@@ -136,6 +146,19 @@ class PromptStage(WholeStage):
                 yield rows, failures
         if not num_rows:
             raise no_prompts(self.source, num_failures, example)
+
+
+def _progress(console: Console, name: str) -> Look:
+    """Prints the number of rows read, each time that it has doubled."""
+    numbers, due = count(1), _FIRST_PROGRESS
+
+    def look(row: object) -> None:
+        nonlocal due
+        if next(numbers) == due:
+            console.print(f"  {name}: {due:,} rows read", highlight=False)
+            due *= 2
+
+    return look
 
 
 def source_identity(source: PromptSource) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
@@ -24,7 +25,7 @@ from rayflow.config import PromptSource
 from rayflow.config.reward import QualityOptions
 from rayflow.core.ids import pair_id, prompt_id
 from rayflow.core.options import KindOptions, build
-from rayflow.core.rows import Comparisons, Encoded, Example, Failure, Judged, Prompt
+from rayflow.core.rows import Comparisons, Encoded, Example, Failure, GivenPrompt, Judged, Prompt
 from rayflow.core.seeds import rng
 from rayflow.core.stats import logit
 from rayflow.errors import DataError, ModelError, RewardError
@@ -52,7 +53,8 @@ from rayflow.rewards.models import checked_max_length
 from rayflow.sources.base import NO_PREFERENCE, OTHER_SPLIT, UNANSWERED
 from rayflow.sources.dedup import normalized
 from rayflow.sources.holdout import IN_OTHER_UNIT, Split
-from rayflow.sources.read import Look, ignore, read, split_keys
+from rayflow.sources.logs.pairs import rated_pairs
+from rayflow.sources.read import Look, ignore, is_rated_log, read, split_keys
 from rayflow.storage.artifact import Artifact, each_shard
 
 if TYPE_CHECKING:
@@ -112,7 +114,8 @@ class ByFile:
         def name(row: Prompt) -> str:
             return name_of(row) if source.reader_version < 3 else prompt_id(normalized(row.text), ())
 
-        names = {name(row) for row in read(self.source, Prompt) if isinstance(row, Prompt)}
+        record = GivenPrompt if is_rated_log(self.source) else Prompt
+        names = {name(row) for row in read(self.source, record) if isinstance(row, Prompt)}
         return lambda row: (name(row) in names, False)
 
     def identity(self) -> dict[str, Any]:
@@ -141,6 +144,11 @@ class PreferenceStage(PromptStage):
         side = {"held_out": split, "keep_held_out": self.keep_held_out}
         return {**super().identity(), **side, **self.chat.part()}
 
+    @cached_property
+    def is_grouped(self) -> bool:
+        """Whether the source is a rated log, whose pairs follow from its ratings."""
+        return is_rated_log(self.source)
+
     def read(self, look: Look = ignore, taken: Counter[str] | None = None) -> Iterator[Prompt | Failure]:
         """The rows of this side; of a split file, unusable rows are counted on the training side only.
 
@@ -149,9 +157,12 @@ class PreferenceStage(PromptStage):
         """
         here = elsewhere = 0
         sides = None if self.held_out is None else self.held_out.sides(self.source)
-        for number, row in enumerate(
-            super().read(look, taken), start=1
-        ):  # one item for each row of the source
+        rows: Iterator[Any]
+        if self.is_grouped:
+            rows = rated_pairs(read(self.source, GivenPrompt, look, taken))
+        else:
+            rows = super().read(look, taken)
+        for number, row in enumerate(rows, start=1):  # of pairs, one item for each row of the source
             if isinstance(row, Failure):
                 if not self.keep_held_out:
                     yield row
@@ -194,16 +205,21 @@ def _failure(row: Prompt, reason: str, detail: str) -> Failure:
     return Failure(prompt_id=row.prompt_id, reason=reason, detail=detail)
 
 
+def pair_encoder(model: str, tokenizer: Any) -> InputEncoder | None:
+    """How an encoder reads a prompt with its response; None for a decoder."""
+    config = read_config(model)
+    if not is_encoder(config):
+        return None
+    return InputEncoder(config, tokenizer, "pair", checked_max_length(model, config, tokenizer, None))
+
+
 class ClassifierEncodeStage(EncodeStage):
     """For an encoder, the pairs of texts that the `classifier` reward will give it, split behind the prompt."""
 
     def setup(self) -> None:
         """Load the tokenizer, and see which kind of model it belongs to."""
         super().setup()
-        config, self._pairs = read_config(self.model), None
-        if is_encoder(config):
-            limit = checked_max_length(self.model, config, self._tokenizer, None)
-            self._pairs = InputEncoder(config, self._tokenizer, "pair", limit)
+        self._pairs = pair_encoder(self.model, self._tokenizer)
 
     def _one(self, row: Any) -> Encoded | Failure:
         if self._pairs is None:

@@ -42,7 +42,7 @@ from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.held_out import without_held_out
 from rayflow.refresh.table.recipe import PARTS, Recipe, columns_digest, content_of, needs_of_reward, recipe_of
 from rayflow.refresh.todo import line, read_back
-from rayflow.sources.given import grouped
+from rayflow.sources.given import UNTIL, dated, grouped, without_days
 from rayflow.sources.read import deduplicator, read
 from rayflow.storage.artifact import differences
 from rayflow.storage.files import read_json, replacing, write_json
@@ -287,16 +287,29 @@ class Changes:
 
     def _read_given(self) -> Iterator[Prompt | Failure]:
         """With `missing: keep`, a prompt's new responses join those that readers have of it."""
-        request, base = self._request, self._base
+        days, base = self._request.days, self._base
 
         def rows() -> Iterator[Prompt | Failure]:
-            for _, source in sorted(request.days.sources.items()):
-                yield from self._rows(source, GivenPrompt)
+            for day, source in sorted(days.sources.items()):
+                for row in self._rows(source, GivenPrompt):
+                    yield dated(row, day) if days.per_day and isinstance(row, Prompt) else row
+
+        def stored(version: int) -> Iterator[Prompt]:
+            untouched = self._promoted.keys() - {row.prompt_id for row in rows() if isinstance(row, Prompt)}
+            for row in self._without_own_days(stored_prompts(base.table, version, untouched)):
+                yield dated(row, UNTIL + self._promoted[row.prompt_id].date)
 
         if self._config.refresh.missing != "keep" or base.latest is None:
             return grouped(rows())
-        untouched = self._promoted.keys() - {row.prompt_id for row in rows()}
-        return grouped(chain(stored_prompts(base.table, base.latest, untouched), rows()))
+        return grouped(chain(stored(base.latest), rows()))
+
+    def _without_own_days(self, prompts: Iterator[Prompt]) -> Iterator[Prompt]:
+        """A day of a log that is read again replaces the responses and ratings that it brought."""
+        request = self._request
+        if self._config.source != "given" or not request.days.per_day:
+            return prompts
+        days = {request.date, *request.days.skipped}
+        return filter(None, (without_days(prompt, days) for prompt in prompts))
 
     def _missing(self, seen: set[str]) -> Iterator[Prompt]:
         """Prompts that the data does not have, and that stay: the table's, and those that it should have.
@@ -307,7 +320,7 @@ class Changes:
         for version in dict.fromkeys(
             each for each in (base.head, base.latest, *base.undone) if each is not None
         ):
-            for prompt in stored_prompts(base.table, version, without=seen):
+            for prompt in self._without_own_days(stored_prompts(base.table, version, without=seen)):
                 if version != base.latest and base.is_discarded(prompt.prompt_id, version):
                     continue
                 seen.add(prompt.prompt_id)
@@ -316,7 +329,7 @@ class Changes:
                 yield prompt
         if base.maker is not None and base.maker.todo.exists():
             written = base.table.written(base.maker.name) or 0
-            for prompt in read_back(base.maker.todo):
+            for prompt in self._without_own_days(read_back(base.maker.todo)):
                 if prompt.prompt_id not in seen and not base.is_discarded(prompt.prompt_id, written):
                     yield prompt
 

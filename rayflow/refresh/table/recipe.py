@@ -133,7 +133,9 @@ def policy_identity(digest: Any) -> str:
 
 def content_of(prompt: Prompt) -> str:
     """Hash of everything that a row has from its prompt: a reward may read the target."""
-    episodes = {"episodes": list(map(asdict, found))} if (found := episodes_of(prompt.metadata)) else {}
+    episodes = (
+        {"episodes": [each.to_dict() for each in found]} if (found := episodes_of(prompt.metadata)) else {}
+    )
     return fingerprint({"prompt": prompt.prompt_id, "target": prompt.target, **episodes})
 
 

@@ -22,6 +22,7 @@ from rayflow.sources.columns.conversations import (
     speaker_of,
     stored_as_text,
     stored_conversation,
+    templated_dialogue,
     text_of,
 )
 from rayflow.sources.columns.names import (
@@ -80,7 +81,8 @@ class Canonical:
             f"{name}.{key}": UNREAD
             for name, turn in turns
             for key, value in turn.items()
-            if key not in _KEYS_OF_TURNS and not (is_empty(value) or is_about(key))
+            if key not in (*_KEYS_OF_TURNS, *self.columns.turn_keys)
+            and not (is_empty(value) or is_about(key) or f"{name}.{key}" in read)
         }
         is_judged = "better" in read.values()  # a second verdict, as PKU-SafeRLHF has, is about the row
         follows = set() if {"messages", "history"} & set(read.values()) else chained(given)
@@ -179,6 +181,8 @@ def _put_question(columns: Columns, chat: bool | None) -> None:
         if is_text
         else (alternating if spoken else conversation)(asked)
     )
+    if is_text and turns is None and about is None and (before or (not is_prompt and chat is not False)):
+        turns = templated_dialogue(said(asked) or "")  # it would get a second template
     if is_text and turns is None:
         text = said(asked) if about is None else f"{said(asked)}\n{about}"
         if not (before or (not is_prompt and chat is not False) or (spoken_answers and is_new)):

@@ -178,13 +178,27 @@ def is_templated(text: str) -> bool:
     return TOKEN.match(text.lstrip()) is not None
 
 
+def is_message(value: Any) -> bool:
+    """Whether a value is an object with a known speaker, and with content or tool calls."""
+    speaker = speaker_of(value) if isinstance(value, dict) else None
+    if speaker is None or value[speaker].strip().lower() not in (*ROLES, *_CALLS):
+        return False
+    return any(key in value for key in (*_SAID, "tool_calls", "function_call"))
+
+
 def speaker_of(turn: dict[str, Any]) -> str | None:
     """The key of a turn that says who speaks; None of what is no turn."""
-    return next((key for key in _SPEAKER if isinstance(turn.get(key), str)), None)
+    for key in _SPEAKER:
+        if isinstance(turn.get(key), str):
+            return key
+    is_langchain = turn.get("type") in ("human", "ai", "system", "tool") and "content" in turn
+    return "type" if is_langchain else None
 
 
 def _turn(turn: dict[str, Any]) -> dict[str, Any]:
     """With the keys `role` and `content` first, and whatever else it has behind them."""
+    if len(turn) == 2 and turn.get("role") in ("user", "assistant") and isinstance(turn.get("content"), str):
+        return {"role": turn["role"], "content": turn["content"]}
     speaker = speaker_of(turn)
     said = next((key for key in _SAID if turn.get(key) is not None), "content")
     rest = {key: value for key, value in turn.items() if key not in (speaker, said) and value is not None}

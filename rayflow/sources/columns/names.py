@@ -102,6 +102,11 @@ KNOWN: dict[str, tuple[str, ...]] = {
 """Roles, and the columns that may have them, in the order in which they are looked for. A name may stand in several
 lines: what its column holds, and what is beside it, decide."""
 
+LOGGED_RESPONSES = (
+    *("response", "completion", "output", "generation", "reply", "output_text"),
+    *("responses", "completions", "outputs", "generations", "candidates"),
+)
+"""The columns of a log's responses."""
 REFERENCES = ("target", "ground_truth", "reference_answer", "expected_answer", "gold_answer")
 """A target beside answers that were compared, too, where an `output` would be one of those."""
 _WHICH = r"(_?(?P<digit>\d)|_(?P<letter>[a-f]))"
@@ -225,6 +230,17 @@ def standard(name: str) -> str:
     return re.sub(r"[\s\-.]+", "_", name.strip()).lower()
 
 
+def first_column(names: Iterable[str], known: tuple[str, ...]) -> str | None:
+    """The column with the earliest of the known names, in any case."""
+    return _first_column(tuple(names), known)
+
+
+@lru_cache(maxsize=4096)
+def _first_column(names: tuple[str, ...], known: tuple[str, ...]) -> str | None:
+    columns = {standard(str(name)): name for name in names}
+    return next((columns[each] for each in known if each in columns), None)
+
+
 def is_about(name: str, value: Any = None) -> bool:
     """Whether a column tells where its row comes from, and nothing of what it asks or answers."""
     is_always, is_mostly = _is_about(name)
@@ -314,6 +330,7 @@ class Columns:
         given: those that hold something.
         values: the row as it becomes.
         read: the columns that were taken, each with its role.
+        turn_keys: further keys of turns that are read.
     """
 
     def __init__(self, row: dict[str, Any]) -> None:
@@ -322,6 +339,7 @@ class Columns:
         }
         self.values = dict(row)
         self.read: dict[str, str] = {}
+        self.turn_keys: tuple[str, ...] = ()
         self._roles = by_role(tuple(self.given))
 
     def with_roles(self, roles: Mapping[str, str]) -> Columns:

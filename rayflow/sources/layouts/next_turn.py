@@ -26,7 +26,7 @@ _LISTED_TURNS = re.compile(r"""\s*\[\s*\{\s*["'](role|from|content)["']""")
 
 
 def read_with_calls(
-    row: dict[str, Any], canonical: Callable[[dict[str, Any]], Canonical]
+    row: dict[str, Any], canonical: Callable[[dict[str, Any]], Canonical], logged: bool = False
 ) -> tuple[Canonical, ParsedTurn | None]:
     """A row with tools under the layouts' names, and the recorded turn if a column of its own holds it.
 
@@ -36,7 +36,7 @@ def read_with_calls(
     candidates = (name for name in row if standard(name) in CALL_COLUMNS and not is_empty(row[name]))
     turns = ((name, recorded_turn(row[name])) for name in candidates)
     column, recorded = next(((name, turn) for name, turn in turns if turn is not None), (None, None))
-    rest = {name: _as_messages(name, value) for name, value in row.items() if name != column}
+    rest = {name: _as_messages(name, value, logged) for name, value in row.items() if name != column}
     if request := gym_request(row):
         rest[GYM_REQUEST] = request | {"input": "-"}  # the columns beside it are read as in any such row
     found = canonical(rest)
@@ -52,12 +52,14 @@ def read_with_calls(
     return found, recorded
 
 
-def _as_messages(name: str, value: Any) -> Any:
+def _as_messages(name: str, value: Any, logged: bool) -> Any:
     """A column of messages in the chat API's form, which `canonical` can join with a system prompt."""
     items = stored_as_text(value) if isinstance(value, str) and value[:1] == "[" else value
     is_asked = standard(name) in (*KNOWN["messages"], *KNOWN["prompt"], *KNOWN["asked"])
-    is_api = isinstance(items, list) and any(isinstance(each, dict) and "call_id" in each for each in items)
-    return messages_of(items) if is_asked and is_api else value
+    is_api = isinstance(items, list) and any(
+        isinstance(each, dict) and ("call_id" in each or each.get("type") == "reasoning") for each in items
+    )
+    return messages_of(items, logged) if is_asked and is_api else value
 
 
 def next_turns(

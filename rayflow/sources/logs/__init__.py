@@ -1,0 +1,1 @@
+"""Rated logs and episodes: where a row has its responses, and how they were rated."""
