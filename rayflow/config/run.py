@@ -295,6 +295,7 @@ class ComputeOptions(Options):
         runner: "ray", or "local" for one process without Ray.
         address: a running Ray cluster: "auto" or host:port. If unset, Ray is started on this machine.
         shard_size: prompts per shard, the unit of saving and resuming. It is fixed once the prompts are stored.
+            With `source: given` and no reward, the default is 256.
         sample: the actor pool that generates responses.
         encode: the actor pool that tokenizes responses from a dataset or from another model.
         score: the actor pool that computes rewards.
@@ -470,6 +471,9 @@ class RunConfig(JobConfig):
         if isinstance(data, dict) and data.get("source", "sampled") == "sampled":
             return data | default_method(data)
         if isinstance(data, dict) and data.get("source") == "given":
+            compute = data.get("compute", {})
+            if data.get("reward") is None and isinstance(compute, dict):  # no model samples or scores
+                data = data | {"compute": {"shard_size": 256, **compute}}
             return data | given_method(data)
         return data
 

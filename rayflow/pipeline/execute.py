@@ -20,7 +20,7 @@ from rayflow.endpoints.scope import Account, charged_to
 from rayflow.errors import ArtifactError, StageError
 from rayflow.pipeline.accounts import open_account
 from rayflow.pipeline.checks.capacity import needs, print_needs
-from rayflow.pipeline.checks.data import print_warnings
+from rayflow.pipeline.checks.data import print_large_source, print_warnings
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
 from rayflow.pipeline.checks.spend import print_planned_calls, print_spent
@@ -102,6 +102,7 @@ class Pipeline:
         code = check_code(plan, force, only)
         code.say(self._console)
         redo = code.redo
+        print_large_source(plan, self._console)
         print_warnings(preflight(plan, only, redo), self._console)
         print_reward_inputs(plan, self._console, redo)
         needed = needs(plan, only, redo)

@@ -8,13 +8,13 @@ from datetime import date, timedelta
 
 from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig, for_date
-from rayflow.core.rows import Prompt
+from rayflow.core.rows import GivenPrompt, Prompt
 from rayflow.errors import DataError
 from rayflow.refresh import history
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.sources.files.hub import is_on_hub
 from rayflow.sources.files.locate import data_files, read_rows
-from rayflow.sources.read import read
+from rayflow.sources.read import datasets_of, read
 from rayflow.storage.paths import Place, as_place, names_in
 
 _RECENT_ENTRIES = 100
@@ -64,7 +64,7 @@ def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_u
             continue
         sizes[earlier] = _size(config, earlier)
         try:
-            found = _checked(_with_rows(source))
+            found = _checked(_with_rows(source), GivenPrompt if config.source == "given" else Prompt)
         except DataError as error:
             warnings.append(
                 f"{earlier} was skipped, and its data cannot be read; the next refresh retries it. {error}"
@@ -195,15 +195,15 @@ def _holds_only_markers(directory: Place) -> bool:
     return all(name.startswith(("_", ".")) for name in names_in(directory))
 
 
-def _checked(source: PromptSource | None) -> PromptSource | None:
+def _checked(source: PromptSource | None, record: type[Prompt]) -> PromptSource | None:
     """Read to its end now, so that a damaged file of another day does not fail this night.
 
     Raises:
         DataError: a file cannot be read, or has no usable row.
     """
     if source is not None:
-        for part in _leaves(source):
-            usable = deque((row for row in read(part, Prompt) if isinstance(row, Prompt)), maxlen=1)
+        for part in datasets_of(source):
+            usable = deque((row for row in read(part, record) if isinstance(row, Prompt)), maxlen=1)
             if not usable and _has_rows(part):
                 raise DataError(f"{part.name} holds no usable prompt.")
     return source

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
@@ -16,7 +15,7 @@ from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Example, Prompt
 from rayflow.errors import ArtifactError, ConfigError, DataError, RayflowError, RewardError
 from rayflow.models.resolve import resolve_model
-from rayflow.pipeline.checks.data import Looked, surveyed
+from rayflow.pipeline.checks.data import LOG_ROWS, Looked, surveyed
 from rayflow.pipeline.checks.models import checked_reward
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
@@ -27,8 +26,8 @@ from rayflow.rewards.functions.process import FunctionTimeoutError, uses_ray
 from rayflow.rewards.functions.sampled import sampled_texts
 from rayflow.rewards.rule import RuleReward, position_warnings, rules_in
 
-SECONDS = 3.0
-"""How long the rows of one source are checked; a larger source is judged by its first rows."""
+MAX_ROWS = 2_000
+"""How many rows of one source are checked; a larger source is judged by its first rows."""
 FEWEST_ROWS = 40
 """A fraction of fewer rows than this says too little about the rest of a source."""
 TRIAL_ROWS = 8
@@ -134,6 +133,11 @@ def _source_rows(stage: PromptStage) -> Iterable[Prompt]:
     survey = surveyed(stage)
     if survey.is_whole and len(survey.first) == survey.num_usable:
         return survey.first
+    if stage.is_grouped and not survey.is_whole:
+        stage = replace(
+            stage,
+            source=stage.source.model_copy(update={"limit": min(stage.source.limit or LOG_ROWS, LOG_ROWS)}),
+        )
     return (row for row in stage.read() if isinstance(row, Prompt))
 
 
@@ -179,13 +183,9 @@ def _verifiers(reward: Any, prompt: Prompt) -> Iterator[Any]:
 
 
 def _checked(reward: Any, rows: Iterable[Prompt]) -> _RowCheck:
-    check, needs, end = _RowCheck(), reward_needs(reward), time.monotonic() + SECONDS
-    is_loaded = False
+    check, needs = _RowCheck(), reward_needs(reward)
     for number, row in enumerate(rows, start=1):
-        # The first row's check may download and load a tokenizer, which must not use up the time.
-        if check.num_rows and not is_loaded:
-            is_loaded, end = True, time.monotonic() + SECONDS
-        if time.monotonic() > end:
+        if number > MAX_ROWS:
             check.is_whole = False
             break
         if isinstance(row, Example) and row.rewards.size and np.isfinite(row.rewards).all():
