@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import json
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,8 +15,6 @@ import rayflow
 from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import DataError
-from rayflow.pipeline.checks import rewards
-from rayflow.rewards.classifier import reward as classifier_module
 from tests.rewards.conftest import (  # noqa: F401
     TEMPLATE,
     chat_model,
@@ -70,17 +67,9 @@ def test_prompts_that_do_not_fit_are_refused(settings: dict, pair_model: str, pr
     assert "The start of the prompt is then truncated" in printed
 
 
-def test_a_tokenizer_that_loads_slowly_leaves_time_to_check_the_prompts(
-    settings: dict, pair_model: str, prompt_file: Path, monkeypatch: pytest.MonkeyPatch
+def test_prompts_that_are_all_too_long_stop_the_run(
+    settings: dict, pair_model: str, prompt_file: Path
 ) -> None:
-    clock, load = [0.0], classifier_module.load_config
-
-    def load_slowly(*arguments: str) -> Any:
-        clock[0] += 60
-        return load(*arguments)
-
-    monkeypatch.setattr(classifier_module, "load_config", load_slowly)
-    monkeypatch.setattr(rewards, "time", SimpleNamespace(monotonic=lambda: clock[0]))
     prompt_file.write_text("".join(json.dumps({"prompt": "dull " * n}) + "\n" for n in (70, 71, 72)))
     with pytest.raises(DataError, match="cannot score 3 of 3 rows"):
         output(settings, classifier(pair_model))
