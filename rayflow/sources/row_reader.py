@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -148,6 +149,7 @@ class RowReader:
         if self._source.split_by is None:
             return record
         unit = normalized(cell(self._source.split_by, row))
+        unit = re.sub(r"^(\d+)\.0$", r"\1", unit)  # pandas writes ids so on a day with an empty cell
         if not unit:
             raise RowError(
                 MISSING_KEY, f"'{self._source.split_by}' of split_by is empty: fill it, or remove the row"

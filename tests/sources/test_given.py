@@ -114,6 +114,7 @@ def test_a_rollout_of_nemo_gym_keeps_its_token_ids(tmp_path):
     ("row", "said"),
     [
         ({"messages": [ASK], "reward": 1}, "has no response"),
+        ({"question": "", "response": "a", "reward": 1}, "'question' holds no text"),
         ({"prompt": "p", "response": "a", "reward": "great!"}, "must be a finite number"),
         ({"prompt": "p", "responses": ["a", "b"], "rewards": [1]}, "2 responses and 1 rewards"),
     ],

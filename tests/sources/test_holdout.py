@@ -81,6 +81,18 @@ def test_a_column_names_the_unit_and_a_shared_question_does_not_cross(tmp_path):
     assert all(units) and not units[0] & units[1] and len(train) + len(held_out) == 41
 
 
+def test_an_id_is_one_unit_as_a_number_and_as_text(tmp_path):
+    rows = [
+        {"question": f"{i} {j}", "task": task}
+        for i in range(20)
+        for j, task in enumerate((i, f"{i}", f"{i}.0"))
+    ]
+    train, held_out = (
+        {text.split()[0] for text in questions(side)} for side in sides(tmp_path, rows, split_by="task")
+    )
+    assert held_out and not train & held_out
+
+
 def test_a_row_without_its_unit_fails(tmp_path):
     path = written(tmp_path / "all.jsonl", [{"question": "a", "task": None}])
     (row,) = read(PromptSource(path=path, split_by="task"), Prompt)

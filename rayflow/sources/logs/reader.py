@@ -11,7 +11,7 @@ from typing import Any
 from rayflow.core.rows import Example, Prompt
 from rayflow.models.chat.episode import Episode, with_episodes
 from rayflow.sources import limits
-from rayflow.sources.base import NO_ANSWER, TOO_LONG, WRONG_TYPE, RowError
+from rayflow.sources.base import EMPTY_PROMPT, NO_ANSWER, TOO_LONG, WRONG_TYPE, RowError
 from rayflow.sources.columns.canonical import UNREAD, Canonical
 from rayflow.sources.columns.named import NamedColumns, NamedRow
 from rayflow.sources.columns.names import (
@@ -118,6 +118,9 @@ class LogReader(RowReader):
         found = self._question(row, paths)
         values = found.values
         is_open = GYM_REQUEST in row.values and not values.get("messages")  # it begins in the response
+        asked = paths.get("prompt") or paths.get("messages") or first_column(row.values, KNOWN["question"])
+        if asked and not is_open and not (values.get("messages") or values.get("prompt")):
+            raise RowError(EMPTY_PROMPT, f"'{asked}' holds no text and no messages")
         turns = [] if is_open else messages_of(turns_of(values), logged=True)
         is_answered = bool(turns) and turns[-1]["role"] == "assistant"
         is_asking = bool(turns) and turns[-1]["role"] == "user"
