@@ -311,7 +311,7 @@ def test_of_whole_messages_the_answers_are_learned_from(tiny_model, tmp_path):
 
 def test_rows_without_a_labelled_pair_are_refused_with_the_reason(tiny_model, tmp_path):
     data = tmp_path / "ranked.jsonl"
-    rows = [{"prompt": f"number {i}", "responses": [" a", " b"], "scores": [1.0, 0.0]} for i in range(20)]
+    rows = [{"prompt": f"number {i}", "responses": [" a", " b"]} for i in range(20)]
     data.write_text("".join(json.dumps(row) + "\n" for row in rows))
     # The first prompt is held out.
     with pytest.raises(DataError, match=r"ranked.jsonl, row 2: without a labelled pair; check the layout"):

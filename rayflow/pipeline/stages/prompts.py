@@ -138,7 +138,7 @@ class PromptStage(WholeStage):
         self, size: int, look: Look, taken: Counter[str], reasons: Counter[str]
     ) -> Iterator[tuple[list[Prompt], list[Failure]]]:
         num_rows, num_failures, example = 0, 0, ""
-        for rows, failures in shards_of(self.read(look, taken), size):
+        for rows, failures in shards_of(self.read(look=look, taken=taken), size):
             num_rows, num_failures = num_rows + len(rows), num_failures + len(failures)
             reasons.update(failure.reason for failure in failures)
             example = example or (failures[0].detail if failures else "")
