@@ -6,6 +6,7 @@
     run = rayflow.open("runs/quickstart")
     run.summary["evaluation"]["win_rate"]
     run.pairs().to_pandas()
+    rayflow.generate(run, "new.csv", "answers.csv")
     again = run.select(beta=0.1, name="again")
     rayflow.score({"kind": "math"}, {"question": "What is 2 + 3?", "answer": "5"}, ["#### 5"])
     night = rayflow.refresh("nightly.yaml", date="2026-12-01")
@@ -22,7 +23,7 @@ from importlib import import_module as _import_module
 from types import ModuleType as _ModuleType
 from typing import TYPE_CHECKING
 
-from rayflow.api import Run, open, rejection_sample, run, score
+from rayflow.api import Run, generate, open, rejection_sample, run, score
 from rayflow.errors import RayflowError
 from rayflow.submission import SubmittedJob, submit
 
@@ -47,6 +48,7 @@ __all__ = [
     "Run",
     "SubmittedJob",
     "__version__",
+    "generate",
     "open",
     "refresh",
     "rejection_sample",

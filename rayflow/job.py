@@ -6,6 +6,7 @@ a policy go the same way, with plans of their own (`run_other`).
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -14,6 +15,7 @@ from rich.console import Console
 
 from rayflow.config import JobConfig, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
+from rayflow.config.generate import GenerateConfig
 from rayflow.config.job_kinds import kind_of
 from rayflow.config.reward import RewardConfig
 from rayflow.core.formatting import verbatim
@@ -122,13 +124,13 @@ def _run(
 
 
 def run_other(
-    config: RewardConfig | EvaluateConfig,
+    config: RewardConfig | EvaluateConfig | GenerateConfig,
     console: Console,
     force: Sequence[str] = (),
     dry_run: bool = False,
     retry_failed: bool = False,
 ) -> None:
-    """Train a reward model or evaluate a policy, and write the report; `dry_run` only checks and prints the plan."""
+    """Train a reward model, evaluate or generate, and write the result; `dry_run` only checks and prints the plan."""
     with announced_job(config, console, dry_run) as announcement:
         if not dry_run:
             ask_cluster(config.compute)
@@ -246,7 +248,12 @@ def _report(plan: Plan, console: Console) -> tuple[Place, str]:
         if stored_choice(plan.config.root)["verdict"] != Outcome.WORSE:
             command = serve_command(model, plan.config.policy_engine)
             console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
-    console.print(f"[bold]Report:[/] {verbatim(path)}", soft_wrap=True)
+            command = (
+                f"rayflow generate {shlex.quote(str(plan.config.root))} --data new.csv --output answers.csv"
+            )
+            console.print(f"[bold]Apply it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
+    label = "Output" if isinstance(plan.config, GenerateConfig) else "Report"
+    console.print(f"[bold]{label}:[/] {verbatim(path)}", soft_wrap=True)
     return path, lead
 
 

@@ -23,6 +23,7 @@ from rayflow import __version__
 from rayflow.cli import (
     cluster,
     evaluation,
+    generate,
     jobs,
     look,
     nightly,
@@ -43,7 +44,21 @@ from rayflow.runtime.hidden_packages import hide_broken_packages
 from rayflow.runtime.signals import exit_code
 from rayflow.storage.files import FULL, storage_error
 
-PANELS = (start, settings, runs, look, try_reward, evaluation, study, nightly, notify, jobs, status, cluster)
+PANELS = (
+    start,
+    settings,
+    runs,
+    generate,
+    look,
+    try_reward,
+    evaluation,
+    study,
+    nightly,
+    notify,
+    jobs,
+    status,
+    cluster,
+)
 
 
 class Commands(TyperGroup):

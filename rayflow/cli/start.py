@@ -19,6 +19,8 @@ Start = Literal[
     "math",
     "code",
     "exact",
+    "chrf",
+    "json_fields",
     "choice",
     "json_schema",
     "tool_call",
@@ -76,7 +78,7 @@ def init(
         str | None,
         typer.Option(
             metavar="DATASET",
-            help="Your own table, in place of sample prompts. The default reward is then exact.",
+            help="Your own table, in place of sample prompts. Its answers then decide the default reward.",
         ),
     ] = None,
     template: Annotated[
@@ -98,14 +100,14 @@ def init(
 
     if data is None and (template or answer):
         raise ConfigError("--template and --answer describe a table: name it with --data.")
-    if data is not None and getattr(context.get_parameter_source("reward"), "name", "") == "DEFAULT":
-        reward = "exact"
-    files, told = write_project(folder, reward, None if data is None else Table(data, template, answer))
+    is_open = data is not None and getattr(context.get_parameter_source("reward"), "name", "") == "DEFAULT"
+    table = None if data is None else Table(data, template, answer)
+    files, told = write_project(folder, None if is_open else reward, table)
     console.print(
         f"[bold]{verbatim(folder.absolute() if folder == Path() else folder)}[/] contains {', '.join(sorted(files))}.",
         soft_wrap=True,
     )
-    if reward == "sentiment":
+    if reward == "sentiment" and not is_open:
         told.append(f"For another reward: --reward {', '.join(get_args(Start)[1:])}.")
     enter = "" if folder == Path() else f"cd {shlex.quote(str(folder))} && "
     for line in (*told, f"Next: {enter}rayflow run {PROJECT} --dry-run"):

@@ -30,6 +30,7 @@ from rayflow.cluster.inputs import INPUTS, Inputs, KeyedSettings, dotted, set_se
 from rayflow.cluster.plugins import find_plugins
 from rayflow.cluster.requirements import WHEELS, pack_requirements
 from rayflow.config import JobConfig
+from rayflow.config.generate import GenerateConfig
 from rayflow.config.interpret import settings_yaml
 from rayflow.config.load import as_settings
 from rayflow.core.compatibility import as_given
@@ -147,6 +148,15 @@ def _write_settings(own: dict[str, Any], parts: dict[str, dict[str, Any]], folde
 
 
 def _check_runs_dir(config: JobConfig) -> None:
+    if (
+        isinstance(config, GenerateConfig)
+        and not config.output.startswith(("/", "~"))
+        and not is_url(config.output)
+    ):
+        raise ConfigError(
+            f"output '{config.output}' is relative, and a job's working directory is deleted when the job ends. "
+            "Use shared storage: --set output=/shared/answers.csv, or s3://BUCKET/answers.csv"
+        )
     if not config.runs_dir.startswith(("/", "~")) and not is_url(config.runs_dir):
         raise ConfigError(
             f"runs_dir '{config.runs_dir}' is relative, and a job's working directory is deleted when the job "

@@ -89,6 +89,17 @@ JOB_KINDS = (
         read_by="report, verify, lineage and human export",
     ),
     JobKind(
+        name="a generation",
+        block="output",
+        schema_name="rayflow.config.generate:GenerateConfig",
+        command="generate",
+        takes=("--force-stage", "--retry-failed"),
+        script="generate",
+        plan_name="rayflow.generation.plan:build_generation_plan",
+        report_name="rayflow.generation.output:write_output",
+        read_by="generate, status and verify",
+    ),
+    JobKind(
         name="a refresh",
         block="refresh",
         schema_name="rayflow.config.refresh:RefreshConfig",

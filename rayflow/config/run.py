@@ -158,7 +158,7 @@ class EvaluationOptions(Options):
         rewards: second opinions by name: rewards that never select responses or train. The first one decides whether
             the model is better, and which model `train.choose` keeps.
         drift: the change on ordinary prompts. null skips it.
-        limits: what a better model must keep, in a run without a search. A search has `train.choose.limits`.
+        limits: what a better model must keep. A search chooses under them, like `train.choose.limits`.
     """
 
     # What a model holds is in the fingerprint of the stage that samples from it, not where it lies.
@@ -512,13 +512,11 @@ class RunConfig(JobConfig):
         choose = self.train.choose
         if choose and not self.train.searches and self.prompts.validation is None:
             raise ValueError("train.choose compares checkpoints on held-out prompts: set prompts.validation")
-        if self.train.searches and self.evaluate.limits is not None:
-            raise ValueError(
-                "this run chooses its model under limits: move evaluate.limits to train.choose.limits"
-            )
+        if self.evaluate.limits is not None and self.limits != self.evaluate.limits:
+            raise ValueError("evaluate.limits and train.choose.limits differ: remove one of them")
         if self.evaluate.drift is None and self.train.stay_close:
             raise ValueError("train.stay_close needs ordinary prompts: set evaluate.drift: {}")
-        if self.evaluate.drift is None and choose and choose.limits and choose.limits.max_drift:
+        if self.evaluate.drift is None and self.train.searches and self.limits.max_drift:
             raise ValueError(
                 "the model is chosen under a limit on drift, which this run does not measure: set evaluate.drift: {}, "
                 "or train.choose.limits.max_drift: null"
@@ -538,12 +536,17 @@ class RunConfig(JobConfig):
     @property
     def limits(self) -> LimitOptions:
         """What a model must keep to be called better."""
-        return (self.train.choose and self.train.choose.limits) or self.evaluate.limits or LimitOptions()
+        own = (self.train.choose and self.train.choose.limits) or LimitOptions()
+        return (self.evaluate.limits or own) if own == LimitOptions() else own
 
     @property
     def limits_key(self) -> str:
         """Where they are set."""
-        return "train.choose.limits" if self.train.searches else "evaluate.limits"
+        return (
+            "train.choose.limits"
+            if self.train.searches and self.evaluate.limits is None
+            else "evaluate.limits"
+        )
 
     @property
     def measures_drift(self) -> bool:

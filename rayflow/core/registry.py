@@ -47,6 +47,8 @@ FAMILIES: dict[str, dict[str, str]] = {
         "math": "rayflow.rewards.verifiers.math:MathVerifier",
         "constraints": "rayflow.rewards.verifiers.constraints:ConstraintsVerifier",
         "code": "rayflow.rewards.verifiers.code:CodeVerifier",
+        "chrf": "rayflow.rewards.verifiers.chrf:ChrfReward",
+        "json_fields": "rayflow.rewards.verifiers.json_fields:JsonFieldsVerifier",
         "exact": "rayflow.rewards.verifiers.exact:ExactVerifier",
         "choice": "rayflow.rewards.verifiers.choice:ChoiceVerifier",
         "json_schema": "rayflow.rewards.verifiers.json_schema:JsonSchemaVerifier",

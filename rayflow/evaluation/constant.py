@@ -87,7 +87,9 @@ def best_constant(reward: Any, rows: Sequence[Answered]) -> Constant | None:
 def _constant(verifier: Any, rows: Sequence[Answered]) -> Constant | None:
     gold = {row.prompt_id: text for row in rows if (text := gold_text(row, verifier))}
     rows, counts = [row for row in rows if row.prompt_id in gold], Counter(gold.values())
-    if not rows or (verifier is _BY_TEXT and not _answers_with_labels(rows, frozenset(counts))):
+    if not rows or (
+        verifier is _BY_TEXT and not _answers_with_labels(rows, frozenset(map(_BY_TEXT.normalized, counts)))
+    ):
         return None
     tried = [text for text, _ in counts.most_common(_NUM_TRIED)]
     if verifier.is_light:

@@ -21,6 +21,7 @@ from typing import Any
 
 from rayflow.config import RunConfig
 from rayflow.config.evaluate import EvaluateConfig
+from rayflow.config.generate import GenerateConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.core.options import KindOptions
 from rayflow.errors import ArtifactError, ConfigError, RayflowError
@@ -58,7 +59,7 @@ class Plan:
         folders: where stages are stored, if not by their number in the job's directory.
     """
 
-    config: RunConfig | RewardConfig | EvaluateConfig
+    config: RunConfig | RewardConfig | EvaluateConfig | GenerateConfig
     steps: tuple[tuple[Stage, ...], ...]
     method: Method | None = None
     folders: Mapping[str, Place] = field(default_factory=dict)

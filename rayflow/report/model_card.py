@@ -25,6 +25,7 @@ from rayflow.errors import RayflowError
 from rayflow.models.resolve import ADAPTER, adapter_config, base_of, is_hub_id
 from rayflow.models.vllm.served_adapter import is_misread_by_vllm
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.prompt_format import system_message
 from rayflow.report.benchmarks import benchmark_sections, benchmarks_markdown
 from rayflow.report.markdown import escape_markdown
 from rayflow.report.page import committed, data_name, model_name, replace_file
@@ -99,19 +100,19 @@ def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[st
         f"---\n{yaml.safe_dump(header, sort_keys=False)}---\n\n# {config.name}\n\n"
         f"{made} with rayflow {__version__}.\n\n| | |\n|---|---|\n{rows}\n\n"
         f"## Scores\n\n{escape_markdown(scores)}\n{remarks}\n\n{benchmarks}"
-        f"{_prompting(config) if isinstance(config, RunConfig) else ''}"
+        f"{_prompting(config, system_message(plan)) if isinstance(config, RunConfig) else ''}"
         f"{_serving(folder) if is_adapter else ''}"
         f"## Settings\n\n```yaml\n{settings}```\n"
     )
 
 
-def _prompting(config: RunConfig) -> str:
+def _prompting(config: RunConfig, system: str | None) -> str:
     """What a request must hold to look like the training prompts."""
     source = config.prompts.train
     templates = dict.fromkeys(each.prompt_template for each in (source, *source.mix))
     kwargs = config.chat.template_kwargs
     parts = [
-        ("It was trained with this system message. Send it with every request:", config.chat.system),
+        ("It was trained with this system message. Send it with every request:", system),
         *(
             ("Its user messages were made from this template, with a row's columns in braces:", t)
             for t in templates

@@ -20,6 +20,7 @@ from rayflow.evaluation.verdict import Outcome
 from rayflow.pipeline.checks.reward_inputs import legacy_warnings
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plan import Plan
+from rayflow.report.answers import AnswersSection, answers_section
 from rayflow.report.benchmarks import (
     BenchmarkSection,
     benchmark_cards,
@@ -127,6 +128,7 @@ class ReportData(JobReport):
         selection, pairing, training, evaluation, samples: sections, None while the stage has not run.
         benchmarks: one section for each, finished or not.
         gains: None unless the reward is a verifier, has guards or goes by task.
+        answers: None unless the reward compares with gold answers.
         criteria: of a reward that has a judge.
         origins: None unless other models than the policy have answered the training prompts.
         gpu_hours: of all stages; None where none had a GPU.
@@ -153,6 +155,7 @@ class ReportData(JobReport):
     samples: SamplesSection | None = None
     benchmarks: tuple[BenchmarkSection, ...] = ()
     gains: GainsSection | None = None
+    answers: AnswersSection | None = None
     criteria: tuple[CriteriaSection, ...] = ()
     origins: OriginsSection | None = None
     gpu_hours: float | None = None
@@ -230,6 +233,7 @@ def collect(plan: Plan) -> ReportData:
         not_part_of_run=(*absent, *unevaluated),
         benchmarks=benchmarks,
         gains=gains_section(plan, needs, pairs),
+        answers=answers_section(plan, [] if plan.is_untrained else [row for row, _ in pairs]),
         criteria=criteria_sections(plan),
         origins=origins_section(plan),
         gpu_hours=gpu_hours(plan),
@@ -293,7 +297,11 @@ def lead(data: ReportData) -> str:
     verdict, benchmarks = data.verdict, benchmarks_lead(data.benchmarks)
     if verdict is not None and verdict.training is not None:
         right = "" if verdict.training.is_binary else gains_lead(data.gains)
-        lines = [*verdict_lead(verdict, f"{right} {verdict.training.gain}".strip()), benchmarks]
+        lines = [
+            *verdict_lead(verdict, f"{right} {verdict.training.gain}".strip()),
+            data.answers.lead if data.answers else "",
+            benchmarks,
+        ]
     else:
         result = _result(data, benchmarks)
         lines = [result] if verdict is None else list(verdict_lead(verdict, result))
@@ -418,6 +426,7 @@ def summary(data: ReportData) -> dict[str, Any]:
         `benchmarks`: see `benchmarks.benchmarks_summary`;
         `gains`: see `gains.gains_summary`; `collapse`: `baseline` and `policy` (`TextStats`), `shared_phrase`, `signs`;
         `criteria`, `origins` (see the files of these names) and `gpu_hours`, each only in a run that has any;
+        `classification`: see `Classification`; only where the gold answers are labels;
         `position_bias`: list of `source`, `num_comparisons`, `changed` (share), `mean_difference`;
         `pairing`: `num_pairs`, `num_prompts`, `num_by_ranker`, `num_left_out`, `margin` (mean);
         `training`: `loss_name`, `num_epochs` (as far as it came), `num_logged`, `last_step`, `kept_step` (whose model
@@ -454,6 +463,8 @@ def summary(data: ReportData) -> dict[str, Any]:
         "position_bias": [asdict(bias) for bias in data.position_bias],
     }
     content |= {"criteria": criteria_summary(data.criteria)} if data.criteria else {}
+    if data.answers and data.answers.labels:
+        content["classification"] = asdict(data.answers.labels)
     content |= {"origins": origins_summary(data.origins)} if data.origins else {}
     content |= {} if data.gpu_hours is None else {"gpu_hours": data.gpu_hours}
     return summary_of(data, notes(data), content)

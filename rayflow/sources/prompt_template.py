@@ -69,6 +69,18 @@ def cell(name: str, values: Mapping[str, Any]) -> str:
     return _text(name, value)
 
 
+def target_text(value: Any) -> str:
+    """The text that is trained for a gold answer: the first of several alternatives, or an object as JSON."""
+    value = json_value(value)
+    if isinstance(value, str) and isinstance(parsed := stored_as_text(value), dict):
+        value = parsed  # pandas writes Python's notation into a CSV cell
+    if isinstance(value, list) and value and not isinstance(value[0], dict | list):
+        value = value[0]
+    if isinstance(value, dict):  # Parquet gives each row the keys of all
+        value = {key: each for key, each in value.items() if each is not None}
+    return json_text(value) if isinstance(value, list) else _text("", value)
+
+
 def read_templated(
     row: dict[str, Any], template: str, read: Callable[[dict[str, Any]], Canonical]
 ) -> Canonical:

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import math
 import re
 from pathlib import Path
-from string import Template
+from typing import Any
 
+import yaml
+from jinja2 import Environment, StrictUndefined
+
+from rayflow.config.interpret import settings_yaml
 from rayflow.config.reference.json_schema import json_schema_text
 from rayflow.config.yaml_reader import parse_yaml
 from rayflow.errors import ConfigError
 from rayflow.runtime.native_libs import is_installed
-from rayflow.starts.table import Table, fitted
+from rayflow.starts.table import Fit, Table, fitted
 from rayflow.storage.bundled import provided
 from rayflow.storage.files import writing
 
@@ -29,7 +34,7 @@ _WITH_FUNCTION = ("function", "ensemble")
 _PROMPTS_OF = {"ensemble": "function", "chain": "math"}
 """Starts that use the sample prompts of another start."""
 _ALIASES = {"rule": "function", "rubric": "judge"}
-_VERIFIERS = ("math", "code", "exact", "choice", "json_schema")
+_VERIFIERS = ("math", "code", "exact", "choice", "json_schema", "json_fields")
 """Starts that train with RAFT, as jobs/choosing.md advises: DPO on right against wrong responses can lower both."""
 _LONG = ("math", "code", "chain", "by_task")
 """Starts whose right responses have steps or a program."""
@@ -38,6 +43,10 @@ _DPO = (
     "{kind: weighted_sum, parts: [{loss: {kind: dpo, gamma: 0.3}}, {loss: chosen_likelihood}]}"
     "    # DPO with an NLL term; gamma is TRL's beta"
 )
+_MOST_TOKENS = 2048
+"""Half of the template's context."""
+_ONE_GPU = {"num_workers": 1, "num_gpus": 1}
+_GPU_POOLS = {"sample": _ONE_GPU | {"in_flight": 4}, "reference": _ONE_GPU, "train": _ONE_GPU}
 _HEADING = f"""\
 # yaml-language-server: $schema={SCHEMA}
 # Edit this file. Then, in this directory:
@@ -52,7 +61,7 @@ _ABOUT_SAMPLES = """\
 
 
 def write_project(
-    folder: Path, reward: str = "sentiment", table: Table | None = None
+    folder: Path, reward: str | None = "sentiment", table: Table | None = None
 ) -> tuple[list[str], list[str]]:
     """Write a commented configuration and its JSON Schema, with sample prompts or for the user's table.
 
@@ -62,14 +71,21 @@ def write_project(
     Raises:
         ConfigError: one of the files is there already, or the table does not fit; nothing was written.
     """
-    name = re.sub(r"[^\w.-]+", "-", folder.absolute().name).strip("-.") or "mine"
-    reward, told = _ALIASES.get(reward, reward), list[str]()
-    files = _shipped(reward, name) if reward in _SHIPPED else _from_templates(reward, name)
-    if table is not None:
+    name = re.sub(r"[^\w.-]+", "-", folder.absolute().name, flags=re.ASCII).strip("-._") or "mine"
+    reward = reward and _ALIASES.get(reward, reward)
+    fit = None if table is None else fitted(table, reward, folder)
+    has_gpu = is_installed("vllm")  # the build for GPUs
+    if reward in _SHIPPED:
+        files = _shipped(reward, name)
+        if has_gpu:
+            files[PROJECT] = _on_one_gpu(files[PROJECT])
+        if fit is not None:
+            prompts = {"train": fit.source, "evaluation_fraction": fit.evaluation_fraction}
+            files[PROJECT] = settings_yaml(parse_yaml(files[PROJECT]) | {"prompts": prompts})
+    else:
+        files = _from_templates(reward or "exact", name, fit, has_gpu)
+    if fit is not None:
         files = {name: text for name, text in files.items() if name not in (_TRAIN, _EVALUATION)}
-        files[PROJECT], told = fitted(files[PROJECT], table, reward, folder)
-    if is_installed("vllm"):  # the build for GPUs
-        files[PROJECT] = _on_one_gpu(files[PROJECT])
     files[PROJECT] = _HEADING + ("" if table else _ABOUT_SAMPLES) + "\n" + files[PROJECT]
     there = [name for name in files if (folder / name).exists()]
     if there:
@@ -79,7 +95,7 @@ def write_project(
         folder.mkdir(parents=True, exist_ok=True)
         for name, content in files.items():
             (folder / name).write_text(content, encoding="utf-8")
-    return list(files), told
+    return list(files), fit.told if fit else []
 
 
 def _on_one_gpu(text: str) -> str:
@@ -89,10 +105,21 @@ def _on_one_gpu(text: str) -> str:
         lambda block: re.sub(r"(?m)^  (sample|reference|train):.*\n", "", block[0]),
         text,
     )
-    pools = {"sample": ", in_flight: 4", "reference": "", "train": ""}
-    return text + "".join(
-        f"  {name}: {{num_workers: 1, num_gpus: 1{more}}}\n" for name, more in pools.items()
+    return text + "".join(f"  {name}: {_yaml(pool)}\n" for name, pool in _GPU_POOLS.items())
+
+
+def _yaml(value: Any) -> str:
+    """On one line. A text is always quoted, with its line breaks and control characters escaped."""
+    style = '"' if isinstance(value, str) else None
+    listed = yaml.safe_dump(
+        [value],
+        default_style=style,
+        default_flow_style=True,
+        allow_unicode=True,
+        sort_keys=False,
+        width=math.inf,
     )
+    return listed.strip()[1:-1]
 
 
 def _shipped(reward: str, name: str) -> dict[str, str]:
@@ -110,7 +137,7 @@ def _shipped(reward: str, name: str) -> dict[str, str]:
     return {target: _bundled(source) for source, target in targets.items()} | {PROJECT: text}
 
 
-def _from_templates(reward: str, name: str) -> dict[str, str]:
+def _from_templates(reward: str, name: str, fit: Fit | None, has_gpu: bool) -> dict[str, str]:
     files = _shipped("sentiment", name)  # its prompts suit any reward that reads no column
     rows = _TEMPLATES / f"{_PROMPTS_OF.get(reward, reward)}.jsonl"
     if rows.exists():
@@ -118,9 +145,18 @@ def _from_templates(reward: str, name: str) -> dict[str, str]:
         files |= {_TRAIN: "".join(lines[:-2]), _EVALUATION: "".join(lines[-2:])}
     if reward in _WITH_FUNCTION:
         files["reward.py"] = _template("reward.py.txt")
-    loss = _RAFT if reward in _VERIFIERS else _DPO
-    text = Template(_template(PROJECT)).substitute(
-        name=name, reward=_template(f"{reward}.yaml"), loss=loss, max_tokens=1024 if reward in _LONG else 192
+    max_tokens = 1024 if reward in _LONG else 192
+    if fit is not None and fit.max_tokens:
+        max_tokens = min(fit.max_tokens, _MOST_TOKENS)
+    environment = Environment(undefined=StrictUndefined, trim_blocks=True, keep_trailing_newline=True)  # noqa: S701
+    environment.filters["yaml"] = _yaml
+    text = environment.from_string(_template(f"{PROJECT}.j2")).render(
+        name=name,
+        fit=fit,
+        reward=_template(f"{reward}.yaml"),
+        loss=_RAFT if reward in _VERIFIERS else _DPO,
+        max_tokens=max_tokens,
+        pools=_GPU_POOLS if has_gpu else {"train": {"num_workers": 1}},
     )
     return files | {PROJECT: text}
 

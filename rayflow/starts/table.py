@@ -1,14 +1,13 @@
-"""`rayflow init --data`: a start's configuration, fitted to the user's own table."""
+"""`rayflow init --data`: the settings that follow from the user's own table."""
 
 from __future__ import annotations
 
-import json
 import os
 import re
-from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 from rayflow.config import PromptSource
 from rayflow.config.load import load_options
@@ -16,13 +15,16 @@ from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import ConfigError, DataError
 from rayflow.sources.columns.names import is_empty, standard
 from rayflow.sources.files.locate import read_rows
-from rayflow.sources.prompt_template import cell, template_fields
+from rayflow.sources.prompt_template import template_fields
 from rayflow.sources.read import read
+from rayflow.starts.task import Answers, task_of
 
-_ROWS = 5000
-"""A larger table is judged by its first rows."""
-_MOST_LABELS = 30
-_WITH_ANSWERS = ("exact", "math", "choice")
+_FIRST_ROWS = 1000
+"""Those that show the columns, and whether prompts can be read."""
+_SUPERVISED = ("exact", "chrf", "json_fields")
+"""A rewarded response would equal the gold answer, so sampling could only lose rows."""
+_WITH_ANSWERS = (*_SUPERVISED, "math", "choice")
+_FEWEST_HELD_OUT, _MOST_HELD_OUT = 30, 500
 
 
 @dataclass(frozen=True)
@@ -40,72 +42,116 @@ class Table:
     answer: str | None = None
 
 
-def fitted(text: str, table: Table, reward: str, folder: Path) -> tuple[str, list[str]]:
-    """The text of a run.yaml in `folder` for this table, and what to tell the user.
+@dataclass
+class Fit:
+    """What a run.yaml takes from a table.
+
+    Attributes:
+        source: the settings of `prompts.train`.
+        reward: None keeps the start's own.
+        max_tokens: set where the run trains on the answers.
+        suggested_template: for a table in which no prompt was found.
+        told: lines for the user.
+    """
+
+    source: dict[str, Any]
+    num_rows: int = 0
+    reward: dict[str, Any] | None = None
+    max_tokens: int | None = None
+    suggested_template: str | None = None
+    told: list[str] = field(default_factory=list)
+
+    @property
+    def evaluation_fraction(self) -> float:
+        """A tenth of the rows, within bounds on their number; at most a fifth."""
+        rows = min(max(self.num_rows / 10, _FEWEST_HELD_OUT), _MOST_HELD_OUT)
+        return min(0.2, float(f"{rows / self.num_rows:.2g}"))
+
+    @property
+    def num_epochs(self) -> int:
+        """Enough for a few thousand examples, and four at most."""
+        return max(1, min(4, round(10_000 / self.num_rows)))
+
+
+def fitted(table: Table, reward: str | None, folder: Path) -> Fit:
+    """For a run.yaml in `folder`. Without a `reward`, the answers decide.
 
     Raises:
         ConfigError: a column is not in the table, or the template gives the answer away.
         DataError: the table cannot be read.
     """
-    source = _source(table.path, table.template)
-    rows = [row.values for row in islice(read_rows(source), _ROWS)]
-    columns = list(dict.fromkeys(name for row in rows for name in row))
-    template, told, targets = table.template, [], []
-    if table.answer is not None:
-        answer = _answer_column(table, columns, reward)
-        answers = [cell(answer, row).strip() for row in rows if not is_empty(row.get(answer))]
-        if not answers:
-            raise DataError(f"--answer: the column '{answer}' of {table.path} is empty.")
-        text = text.replace(f"kind: {reward}\n", f"kind: {reward}\n  column: {_quoted(answer)}\n")
-        if reward == "exact":
-            # Bytes bound the tokens. The rest is room for the end of the turn.
-            longest = max(len(each.encode()) for each in answers)
-            text = re.sub(r"max_tokens: \d+", f"max_tokens: {longest + 8}", text, count=1)
-            text, targets = _supervised(text), [f"target_column: {_quoted(answer)}"]
-            if request := _request_for_label(answers, template or ""):
-                template = f"{template or '{question}'}\n\n{request}"
-                told.append(f"The template ends with: {request}")
-    outcomes = list(islice(read(_source(table.path, template), Prompt), _ROWS))
-    is_usable = any(isinstance(each, Prompt) for each in outcomes)
-    if not is_usable and (table.template or not outcomes):
+    fit = Fit({"path": table.path, "chat": True})
+    if table.template:  # a shell passes a typed \n as two characters
+        fit.source["prompt_template"] = table.template.replace("\\n", "\n")
+        if "\\n" in table.template:
+            fit.told.append("Each \\n in the template became a line break.")
+    source = _checked(fit.source)
+    columns = list(
+        dict.fromkeys(name for row in islice(read_rows(source), _FIRST_ROWS) for name in row.values)
+    )
+    column = None if table.answer is None else _answer_column(table, columns, reward)
+    answers = Answers()
+    for row in read_rows(source):
+        fit.num_rows += 1
+        if column is not None and not is_empty(row.values.get(column)):
+            answers.add(row.values[column])
+    if column is not None:
+        if not answers.total:
+            raise DataError(f"--answer: the column '{column}' of {table.path} is empty.")
+        _fit_answers(fit, column, answers, reward)
+    elif reward in (None, *_WITH_ANSWERS):
+        fit.told.append("Set reward.column, unless the right answers are in a column such as `answer`.")
+    _check_prompts(fit, table, [name for name in columns if name != column])
+    if os.path.exists(table.path):
+        fit.source["path"] = os.path.relpath(table.path, folder)
+    return fit
+
+
+def _fit_answers(fit: Fit, column: str, answers: Answers, reward: str | None) -> None:
+    task, is_list_in_text = task_of(answers), answers.are_mostly("list in text")
+    fit.source["target_column"] = f"{column}.0" if is_list_in_text else column
+    fit.reward = {"kind": reward, "column": column}
+    if reward in (None, task.reward["kind"]):
+        fit.reward |= task.reward
+        fit.told.append(
+            f"The answers are {task.description} For another measure: --reward {', '.join(_SUPERVISED)}."
+        )
+    if fit.reward["kind"] not in _SUPERVISED:
+        return
+    if fit.reward["kind"] == "exact" and is_list_in_text:
+        fit.reward["list_in_text"] = "alternatives"
+    fit.max_tokens = answers.longest + 8  # with room for the end of the turn
+    template = fit.source.get("prompt_template", "{question}")
+    if not all(_names(template, label) for label in task.labels):
+        request = f"Reply with exactly one of: {', '.join(task.labels)}."
+        fit.source["prompt_template"] = template + "\n\n" + request.replace("{", "{{").replace("}", "}}")
+        fit.told.append(f"The template ends with: {request}")
+
+
+def _names(template: str, label: str) -> bool:
+    return re.search(rf"(?<!\w){re.escape(label)}(?!\w)", template, re.IGNORECASE) is not None
+
+
+def _check_prompts(fit: Fit, table: Table, columns: list[str]) -> None:
+    outcomes = list(islice(read(_checked(fit.source), Prompt), _FIRST_ROWS))
+    if any(isinstance(each, Prompt) for each in outcomes):
+        return
+    if table.template or not outcomes:
         first = next((each.detail for each in outcomes if isinstance(each, Failure)), "It is empty")
         raise DataError(f"{table.path} has no usable row. {first}.")
-    path = os.path.relpath(table.path, folder) if os.path.exists(table.path) else table.path
-    lines = [f"path: {_quoted(path)}", "chat: true", *targets]
-    if is_usable and template:
-        lines.append(f"prompt_template: {_quoted(template)}")
-    elif not is_usable:
-        lines.append(f"# prompt_template: {_quoted(' '.join(f'{{{name}}}' for name in columns))}")
-        told.append(
-            f"Set prompt_template: it builds the user's message from the columns {', '.join(columns)}."
-        )
-    if table.answer is None and reward in _WITH_ANSWERS:
-        told.append("Set reward.column, unless the right answers are in a column such as `answer`.")
-    settings = "".join(f"    {line}\n" for line in lines)
-    fraction = 0.2 if len(outcomes) < _ROWS else 0.05
-    block = f"prompts:\n  train:\n{settings}  evaluation_fraction: {fraction}    # held out for the final comparison\n"
-    return re.sub(r"(?m)(^#.*\n)*^prompts:\n(^ .*\n)+", lambda _: block, text), told
-
-
-def _supervised(text: str) -> str:
-    """A rewarded response would equal the gold answer, so sampling could only lose rows."""
-    text = re.sub(r"(?m)^  (num_candidates|temperature):.*\n", "", text)
-    text = text.replace(
-        "\nsample:",
-        "\n# Trains on the right answers. The reward chooses and evaluates the model.\nsource: targets\n\nsample:",
+    fields = " ".join(f"{{{name}}}" for name in columns)
+    fit.suggested_template = fit.source.pop("prompt_template", "{question}").replace("{question}", fields)
+    fit.told.append(
+        f"Set prompt_template: it builds the user's message from the columns {', '.join(columns)}."
     )
-    close = "  stay_close: 1                    # short answers would make the model terse on other prompts\n"
-    text = re.sub(r"(?m)^  loss: .*\n", f"  loss: {{kind: sft}}\n{close}", text)
-    return text.replace("  num_samples: 2\n", "  temperature: 0\n")
 
 
-def _source(path: str, template: str | None) -> PromptSource:
-    settings = {"path": path, "prompt_template": template, "chat": True}
+def _checked(settings: dict[str, Any]) -> PromptSource:
     return load_options(settings, None, PromptSource, "--data and --template")
 
 
-def _answer_column(table: Table, columns: list[str], reward: str) -> str:
-    if reward not in _WITH_ANSWERS:
+def _answer_column(table: Table, columns: list[str], reward: str | None) -> str:
+    if reward not in (None, *_WITH_ANSWERS):
         raise ConfigError(
             f"--answer is for the rewards {', '.join(_WITH_ANSWERS)}; {reward} reads no answer."
         )
@@ -120,17 +166,3 @@ def _answer_column(table: Table, columns: list[str], reward: str) -> str:
             f"--template has {{{answer}}}, so every prompt would contain its answer. Remove it."
         )
     return answer
-
-
-def _request_for_label(answers: list[str], template: str) -> str:
-    """Without the list, the starting model could not know the labels, and any training would look like a gain."""
-    spellings = {each.casefold(): each for each, _ in Counter(answers).most_common()[::-1]}
-    labels = sorted(spellings.values())
-    is_closed = 1 < len(labels) <= min(_MOST_LABELS, len(answers) / 4)
-    if not is_closed or all(each in template.casefold() for each in spellings):
-        return ""
-    return f"Reply with exactly one of: {', '.join(labels)}.".replace("{", "{{").replace("}", "}}")
-
-
-def _quoted(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False)

@@ -120,7 +120,11 @@ def next_point(candidates: Sequence[Candidate], options: TrainOptions, guess: fl
         rate = _next_rate(trained, _best_trained(candidates)) if trained else guess
     if rate is not None:
         return rate, 1.0
-    return None if unmeasured(candidates) else _average(best, candidates, options)
+    return (
+        None
+        if unmeasured(candidates) or Rule.CONSTANT in best.reasons
+        else _average(best, candidates, options)
+    )
 
 
 def _average(candidate: Candidate, candidates: Sequence[Candidate], options: TrainOptions) -> Point | None:
@@ -146,6 +150,10 @@ def _next_rate(trained: dict[float, Candidate], best: Candidate | None) -> float
 
     if len(trained) >= MAX_TRAININGS:
         return None
+    # No model has beaten a constant answer yet, and the highest rate does no harm: it needs more training, not less.
+    harm = trained[high].broken or Rule.LOSS in trained[high].reasons
+    if not harm and all(Rule.CONSTANT in each.reasons for each in trained.values()):
+        return 2 * high
     if best is not None and not trained[high].broken and (best.learning_rate == high or is_negligible(high)):
         return 2 * high
     # A higher rate may have beaten the first one by chance, which must not hide the rates below it.

@@ -147,5 +147,6 @@ def test_a_limit_is_lifted_without_training_again(run):
     assert list(summary["choice"]["broken"]) == ["max_drift"] and "relax evaluate.limits" in said
     summary, said = run(respond, lifted := settings | {"evaluate.limits.max_drift": None})
     assert summary["choice"]["better"] and "✓ train stored" in said
-    with pytest.raises(ConfigError, match="move evaluate.limits to train.choose.limits"):
-        run(respond, lifted | SEARCH)
+    assert run(respond, lifted | {"name": "s", "train.choose.scales": []})[0]["choice"]["better"]
+    with pytest.raises(ConfigError, match="differ: remove one"):
+        run(respond, lifted | {"train.choose.limits.max_drift": 1})

@@ -1,5 +1,7 @@
 """`rayflow init --data`, and what a dry run says when its settings stop fitting."""
 
+import csv
+import json
 from pathlib import Path
 
 import pytest
@@ -7,6 +9,7 @@ from typer.testing import CliRunner
 
 from rayflow.cli.app import app
 from rayflow.config import load_config
+from rayflow.core.options import build
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, DataError
 from rayflow.sources.read import read
@@ -92,3 +95,73 @@ def test_the_gpu_build_starts_on_a_gpu(start, monkeypatch):
     config = load_config("run.yaml")
     assert config.compute.sample.num_gpus == config.compute.train.num_gpus == 1
     assert config.prompts.evaluation.path.endswith("tickets.csv")
+
+
+def initialized(answers, suffix="jsonl", column="query", options=()):
+    rows = [{"question": f"Case {i}?", column: answer} for i, answer in enumerate(answers)]
+    with open(f"t.{suffix}", "w", encoding="utf-8", newline="") as file:
+        if suffix == "csv":  # as pandas writes lists and objects
+            csv.writer(file).writerows([rows[0], *(row.values() for row in rows)])
+        else:
+            file.writelines(json.dumps(row) + "\n" for row in rows)
+    return command("init", "--data", f"t.{suffix}", "--answer", column, *options), load_config("run.yaml")
+
+
+@pytest.mark.parametrize("suffix", ["jsonl", "csv"])
+@pytest.mark.parametrize(
+    ("answer", "said", "wrong"),
+    [
+        (lambda i: ["C#", "C"][i % 2], "2 labels", lambda text: {"C#": "C", "C": "C#"}[text]),
+        (lambda i: [1.0, -1.0][i % 2], "2 labels", lambda text: str(-float(text))),
+        (lambda i: [f"Port {i}", f"Harbour {i}"], "Any item of a list", lambda text: "Port"),
+        (
+            lambda i: {"text": f"town {i}", "day": None, "at": [i]},
+            "JSON objects",
+            lambda text: text.replace("town", "a"),
+        ),
+        (lambda i: [{"name": f"town {i}"}], "JSON objects", lambda text: "[]"),
+        (lambda i: f'find . ! -name "*.{i}"', "commands or code", lambda text: text.replace(". !", "/")),
+        (lambda i: f"SELECT name FROM t{i}", "commands or code", lambda text: text + " LIMIT 1"),
+        (
+            lambda i: f"The inn (number {i}) is near the well-known river.",
+            "free text",
+            lambda text: text[:20],
+        ),
+    ],
+)
+def test_each_kind_of_answer_gets_a_reward_that_gives_the_trained_text_full_marks(
+    answer, said, wrong, suffix
+):
+    output, config = initialized(map(answer, range(20)), suffix)
+    reward, rows = build("reward", config.reward), prompts(config.prompts.train)
+    assert said in output and len(rows) > 12
+    for row in rows:
+        right, other = reward.score(row, [row.target, wrong(row.target)])
+        assert right == pytest.approx(1) and other < 0.9
+        assert row.question.partition("\n\nReply with")[0].endswith("?")
+
+
+def test_the_labels_are_those_of_the_whole_column():
+    output, config = initialized(["Billing"] * 3000 + ["Billing."] + ["IT"] * 3000 + ["Shipping"] * 50, "csv")
+    assert "one of: Billing, IT, Shipping." in output and config.reward.ignore_punctuation
+    assert (config.train.num_epochs, config.prompts.evaluation.hash_range) == (2, (0.917, 1))
+
+
+def test_the_tables_text_stays_text():
+    column, label = "S\u2028    limit: 7 #", 'Can\x92t {log} "in"'
+    _, config = initialized([label, "no"] * 10, column=column, options=("--template", r"Which?\n{question}"))
+    assert (config.prompts.train.limit, config.reward.column) == (None, column)
+    question = prompts(config.prompts.train)[0].question
+    assert question.startswith("Which?\nCase") and question.endswith(f"{label}, no.")
+    command("init", "büro", *TABLE)
+    assert load_config("büro/run.yaml").name == "b-ro"
+
+
+@pytest.mark.long
+def test_the_dry_run_checks_the_answers_against_the_prompt_and_the_reward(tiny_model):
+    command("init", *TABLE)
+    plain = ("run", "run.yaml", "--dry-run", f"--set=model={tiny_model}")
+    assert not any(text in command(*plain) for text in ("full marks", "also a part", "is not read"))
+    assert "does not get full marks" in command(*plain, "--set=prompts.train.target_column=Ticket ID")
+    said = command(*plain, "--set=prompts.train.prompt_template=Is {Ticket ID} for {Category}?")
+    assert "'Category' holds the right answers, and is also a part of the prompt" in said

@@ -8,9 +8,11 @@ and at settings that were given and change nothing. What concerns one stage alon
 from __future__ import annotations
 
 from collections.abc import Collection
+from dataclasses import replace
 
 from rayflow.config import RunConfig
 from rayflow.config.evaluate import EvaluateConfig
+from rayflow.config.generate import GenerateConfig
 from rayflow.core.options import build
 from rayflow.models.resolve import (
     check_model_folder,
@@ -18,6 +20,7 @@ from rayflow.models.resolve import (
 )
 from rayflow.pipeline.checks.capacity import check_memory
 from rayflow.pipeline.checks.data import Looked, check_compared, check_data, look_at
+from rayflow.pipeline.checks.gold import gold_warnings
 from rayflow.pipeline.checks.models import check_template, check_tokens
 from rayflow.pipeline.checks.rewards import check_rewards
 from rayflow.pipeline.checks.settings import check_compares, check_method
@@ -61,14 +64,24 @@ def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[
     if isinstance(plan.config, RunConfig):
         _check_run(plan.config, plan.method)
         check_sources(plan, looked)
+        looked = [_with_gold_warnings(plan, each) for each in looked]
         looked = check_rewards(plan, plan.config.rewards, looked, redo)
     elif isinstance(plan.config, EvaluateConfig):
         _check_evaluation(plan)
         looked = check_rewards(plan, plan.config.rewards.values(), looked, redo)
+    elif isinstance(plan.config, GenerateConfig) and plan.config.reward is not None:
+        looked = check_rewards(plan, [plan.config.reward], looked, redo)
     place(plan)
     check_memory(plan, only, redo)
     check_weights(plan.left(only, redo))
     return looked
+
+
+def _with_gold_warnings(plan: Plan, looked: Looked) -> Looked:
+    assert isinstance(plan.config, RunConfig)
+    if looked.source != getattr(plan.stages.get("prompts"), "source", None):
+        return looked
+    return replace(looked, doubts=(*looked.doubts, *gold_warnings(plan.config, looked.survey)))
 
 
 def _check_evaluation(plan: Plan) -> None:

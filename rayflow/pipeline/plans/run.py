@@ -82,6 +82,10 @@ def build_run_plan(config: RunConfig) -> Plan:
 def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
     """The train stage, after the stages that its choice of a model and `stay_close` read."""
     model, options = resolve_model(config.model), config.train
+    if options.searches and options.choose is not None:
+        options = options.model_copy(
+            update={"choose": options.choose.model_copy(update={"limits": config.limits})}
+        )
     steps = [] if options.choose is None else _validation(config)
     validated = tuple(stage.name for step in steps for stage in step)
     steps += start_steps(config, for_training=True) if options.stay_close else []

@@ -20,6 +20,7 @@ from rich.console import Console
 
 from rayflow.config import PoolOptions, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
+from rayflow.config.generate import GenerateConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.core.options import KindOptions
 from rayflow.core.registry import is_plug_in
@@ -116,7 +117,7 @@ class CheckContext:
         pending: whether this command will compute it.
     """
 
-    config: RunConfig | RewardConfig | EvaluateConfig
+    config: RunConfig | RewardConfig | EvaluateConfig | GenerateConfig
     stages: Mapping[str, Stage]
     committed: bool
     pending: bool

@@ -51,6 +51,9 @@ class ExactVerifier(Verifier[frozenset[str]]):
 
     def gold(self, prompt: Prompt) -> frozenset[str]:
         """The accepted texts, normalized."""
+        return frozenset(map(self.normalized, self._texts(prompt)))
+
+    def _texts(self, prompt: Prompt) -> list[str]:
         name, value = next(iter(gold_answers(prompt, self.options.column).items()))
         if self.options.list_in_text != "literal" and (listed := listed_in_text(value)):
             if self.options.list_in_text is None and name.lower() not in ("answers", "targets"):
@@ -65,7 +68,9 @@ class ExactVerifier(Verifier[frozenset[str]]):
                 f"the gold answer in '{name}' must be a string or a list of strings, not {value!r:.80}. Set the "
                 f"reward's 'column' to the column with the text, such as '{name}.text'"
             )
-        accepted = frozenset(self._normalized(str(each)) for each in values) - {""}
+        # pandas writes the whole numbers of a column with a gap as floats.
+        whole = [int(each) for each in values if isinstance(each, float) and each.is_integer()]
+        accepted = [text for text in map(str, [*whole, *values]) if self.normalized(text)]
         if not accepted:
             raise RewardError(f"the gold answer {value!r:.80} in '{name}' is empty after normalization")
         return accepted
@@ -78,11 +83,18 @@ class ExactVerifier(Verifier[frozenset[str]]):
         """See `RewardNeeds`. A placeholder may also be the answer that is meant, so its row does not fail."""
         if count := sum(self.gold(each) in ({"n/a"}, {"N/A"}, {"nan"}, {"NaN"}) for each in prompts):
             return [f"The gold answer is n/a or NaN in {count:,} rows. If that means unknown, remove them."]
+        sentences = {
+            text for text in map(self.gold_response, prompts) if len(text.split()) > 8 and text[-1] in ".!?"
+        }
+        if 2 * len(sentences) > len(prompts):
+            return [
+                "The gold answers look like free text, which hardly any response will equal. Use the reward chrf."
+            ]
         return []
 
     def gold_response(self, prompt: Prompt) -> str:
-        """An accepted text as a response."""
-        text = min(self.gold(prompt))
+        """The first accepted text as a response."""
+        text = self._texts(prompt)[0].strip()
         return f"<answer>{text}</answer>" if self.options.extraction == "marked" else text
 
     def verify(self, gold: frozenset[str], responses: Sequence[str]) -> list[Verdict]:
@@ -101,9 +113,10 @@ class ExactVerifier(Verifier[frozenset[str]]):
             ]
         if not spellings[0].strip():
             return NO_ANSWER
-        return WRONG if gold.isdisjoint(map(self._normalized, spellings)) else RIGHT
+        return WRONG if gold.isdisjoint(map(self.normalized, spellings)) else RIGHT
 
-    def _normalized(self, text: str) -> str:
+    def normalized(self, text: str) -> str:
+        """A text as it is compared."""
         text = unicodedata.normalize("NFC", text.casefold() if self.options.ignore_case else text)
         if self.options.ignore_punctuation:
             text = "".join(

@@ -1,0 +1,1 @@
+"""`rayflow generate`: a model's responses to the rows of a table."""

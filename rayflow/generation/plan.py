@@ -1,0 +1,45 @@
+"""The stages of a generation: prompts, responses, and scores if the best response is kept."""
+
+from __future__ import annotations
+
+from rayflow.config.generate import GenerateConfig
+from rayflow.engines.base import SamplingOptions
+from rayflow.models.resolve import resolve_model
+from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.stages.base import Stage
+from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.pipeline.stages.score import ScoreStage
+
+
+def build_generation_plan(config: GenerateConfig) -> Plan:
+    """A repeated prompt is computed once; `output` gives its response to every row that has it."""
+    compute = config.compute
+    prompts = PromptStage(name="prompts", source=config.sources[0], shard_size=compute.shard_size)
+    stream: list[Stage] = [
+        SampleStage(
+            name="sample",
+            inputs=("prompts",),
+            model=resolve_model(config.model),
+            engine_options=config.sample.engine,
+            sampling=SamplingOptions(**config.sample.values_of(SamplingOptions)),
+            seed=config.seed,
+            pool=compute.sample,
+            side="policy",
+            logprobs=0.0,
+            chat=config.chat,
+        )
+    ]
+    if config.best:
+        assert config.reward is not None
+        inputs = ("prompts", "sample")
+        stream.append(
+            ScoreStage(
+                name="score",
+                inputs=inputs,
+                reward_options=config.reward,
+                pool=compute.score,
+                tokenizer_model=config.model,
+            )
+        )
+    return Plan(config, ((prompts,), tuple(stream)))

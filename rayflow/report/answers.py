@@ -1,0 +1,103 @@
+"""The section on gold answers: the figures of a classifier, and the rows that the model got most wrong."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from rayflow.core.formatting import count, percent
+from rayflow.core.rows import Answered
+from rayflow.evaluation.classification import NO_LABEL, Classification, classification, is_closed
+from rayflow.evaluation.constant import gold_text, gold_verifier
+from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.prompt_format import first_prompts
+from rayflow.rewards.verifiers.exact import ExactVerifier
+
+_NUM_WRONG, _NUM_DRAWN, _TRAINING_ROWS = 12, 20, 5000
+_OTHER = "(another label)"
+
+
+@dataclass(frozen=True)
+class WrongRow:
+    """A held-out prompt with the model's first response."""
+
+    prompt: str
+    gold: str
+    response: str
+    reward: float
+
+
+@dataclass(frozen=True)
+class AnswersSection:
+    """Of the held-out prompts.
+
+    Attributes:
+        wrong: those with the lowest rewards.
+        labels: None unless the gold answers are a closed set.
+    """
+
+    wrong: list[WrongRow]
+    labels: Classification | None
+
+    @property
+    def lead(self) -> str:
+        """A classifier's result beyond its accuracy; "" for another task."""
+        if self.labels is None:
+            return ""
+        lowest = min(self.labels.labels, key=lambda each: each.recall)
+        line = f"Macro-F1: {percent(self.labels.macro_f1)} over {count(len(self.labels.labels), 'label')}."
+        return (
+            line
+            if lowest.recall == 1
+            else f'{line} The lowest recall is {percent(lowest.recall, 0)}, for "{lowest.label}".'
+        )
+
+    @property
+    def matrix(self) -> dict[str, dict[str, int]]:
+        """The confusions of the commonest labels, each row with the same columns."""
+        assert self.labels is not None
+        drawn = list(self.labels.confusions)[:_NUM_DRAWN]
+        rows = {label: Counter[str]() for label in drawn}
+        for label, row in rows.items():
+            for prediction, number in self.labels.confusions[label].items():
+                row[prediction if prediction in (*drawn, NO_LABEL) else _OTHER] += number
+        columns = drawn + [name for name in (_OTHER, NO_LABEL) if any(row[name] for row in rows.values())]
+        return {label: {name: row[name] for name in columns} for label, row in rows.items()}
+
+
+def answers_section(plan: Plan, rows: Sequence[Answered]) -> AnswersSection | None:
+    """Of the trained model's scored responses; None unless the run's reward compares them with gold answers."""
+    reward = plan.method.reward if plan.method else None
+    if not rows or reward is None or gold_verifier(reward, rows[0]) is not reward:
+        return None
+    lowest = sorted(
+        (row for row in rows if row.rewards[0] < 1), key=lambda row: (row.rewards[0], row.prompt_id)
+    )
+    wrong = [
+        WrongRow(row.question, gold_text(row, reward) or "", row.responses[0], float(row.rewards[0]))
+        for row in lowest[:_NUM_WRONG]
+    ]
+    is_text = isinstance(reward, ExactVerifier) and reward.options.extraction == "whole"
+    return AnswersSection(wrong, _classification(plan, reward, rows) if is_text else None)
+
+
+def _classification(plan: Plan, verifier: ExactVerifier, rows: Sequence[Answered]) -> Classification | None:
+    # The training prompts count too: a few held-out rows seldom repeat a label.
+    texts = Counter(
+        filter(None, (gold_text(row, verifier) for row in (*rows, *first_prompts(plan, _TRAINING_ROWS))))
+    )
+    labels = {verifier.normalized(text): text for text, _ in reversed(texts.most_common())}
+    if not is_closed(len(labels), texts.total()):
+        return None
+    pairs = []
+    for row in rows:
+        gold = labels[verifier.normalized(verifier.gold_response(row))]
+        for text, reward in zip(row.responses, row.rewards, strict=True):
+            given = labels.get(verifier.normalized(text), NO_LABEL)
+            if reward >= 1:
+                given = gold
+            elif given == gold:  # truncated
+                given = NO_LABEL
+            pairs.append((gold, given))
+    return classification(pairs)

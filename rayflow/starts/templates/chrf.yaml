@@ -1,0 +1,3 @@
+# Similarity to the row's `answer`: one reference text, or a list of them.
+reward:
+  kind: chrf
