@@ -7,7 +7,7 @@ from typing import Any
 
 ROOT = Path(__file__).parents[1]
 NAVIGATION = {
-    "Start": """jobs/README jobs/choosing jobs/serving jobs/from_trl_and_verl rayflow/pipeline/TROUBLESHOOTING""",
+    "Start": """rayflow/ARCHITECTURE jobs/README jobs/choosing jobs/serving jobs/from_trl_and_verl rayflow/pipeline/TROUBLESHOOTING""",
     "Bring data and a model": """rayflow/sources/README rayflow/sources/given rayflow/models/README
         rayflow/models/chat/README rayflow/engines/README rayflow/endpoints/README""",
     "Score responses": """rayflow/rewards/README rayflow/rewards/verifiers/README rayflow/rewards/verifiers/code
@@ -30,7 +30,7 @@ API = """
 
 ```{eval-rst}
 .. automodule:: rayflow
-   :members: run, open, score, submit, rejection_sample, Run, SubmittedJob, RayflowError
+   :members: run, open, generate, score, submit, rejection_sample, Run, SubmittedJob, RayflowError
 .. autofunction:: rayflow.refresh.api.refresh
 ```
 """

@@ -23,9 +23,10 @@ from importlib import import_module as _import_module
 from types import ModuleType as _ModuleType
 from typing import TYPE_CHECKING
 
-from rayflow.api import Run, generate, open, rejection_sample, run, score
+from rayflow.api import Run, open, rejection_sample, run, score
 from rayflow.errors import RayflowError
 from rayflow.submission import SubmittedJob, submit
+from rayflow.tools.generate.api import generate
 
 if TYPE_CHECKING:
     from rayflow.refresh.api import refresh

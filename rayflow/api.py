@@ -76,41 +76,6 @@ def run(
         return Run(last_round(settings.root))
 
 
-def generate(
-    source: str | os.PathLike[str] | Place,
-    data: str | os.PathLike[str],
-    output: str | os.PathLike[str],
-    overrides: Overrides = (),
-    *,
-    retry_failed: bool = False,
-    quiet: bool = False,
-) -> Place:
-    """Add a model's response to every row of a table. Call it again to resume.
-
-    Args:
-        source: a run directory (or a `Run`), a nightly table, or any model.
-        data: the table, in any format that a run reads.
-        output: a .csv, .jsonl or .parquet file.
-        overrides: settings to change, such as {"sample.max_tokens": 64}.
-        retry_failed, quiet: as for `run`.
-
-    Returns:
-        The file.
-
-    Raises:
-        RayflowError: as `run`.
-    """
-    from rayflow import job
-    from rayflow.config.load import as_overrides
-    from rayflow.generation.settings import generation_config
-
-    name = os.fspath(source) if isinstance(source, Run) else str(source)
-    with _working(quiet) as console:
-        config = generation_config(name, str(data), str(output), as_overrides(overrides), console)
-        job.run_other(config, console, retry_failed=retry_failed)
-        return typed_place(config.output)
-
-
 def open(folder: str | os.PathLike[str] | Place) -> Run:
     """A run that is stored, finished or not.
 

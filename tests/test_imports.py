@@ -36,7 +36,7 @@ LAYERS: tuple[set[str], ...] = (
     {"schedule"},
     {"cluster"},
     {"pipeline"},
-    {"quickstart", "starts"},
+    {"quickstart", "starts", "generation"},
     {"report"},
     {"job"},
     {"api"},

@@ -12,6 +12,7 @@ import numpy as np
 from rayflow.core.formatting import count, percent, reward
 from rayflow.core.rows import Verdict
 from rayflow.core.stats import sign_flip_p
+from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.constant import Constant
 from rayflow.evaluation.win_rate import WinRate, win_rate
 
@@ -23,23 +24,6 @@ class Outcome(StrEnum):
     UNCLEAR = "no clear difference"
     WORSE = "worse"
     UNMEASURED = "could not be measured"
-
-
-class Rule(StrEnum):
-    """What can speak against a model, besides the limits. Each is a key of `ModelVerdict.reasons`."""
-
-    UNTRAINED = "untrained"
-    UNCOMPARED = "not_compared"
-    SEEN = "seen_prompts"
-    FLAT = "equal_rewards"
-    LOSS = "win_rate_loss"
-    MEAN_LOSS = "mean_loss"
-    OPINION_LOSS = "second_opinion_loss"
-    BENCHMARK_LOSS = "benchmark_loss"
-    NO_GAIN = "no_gain"
-    LOWER_MEAN = "lower_mean"
-    FAILURES = "failures"
-    CONSTANT = "constant_answer"
 
 
 _LOSSES = {Rule.LOSS, Rule.MEAN_LOSS, Rule.OPINION_LOSS, Rule.BENCHMARK_LOSS}

@@ -13,9 +13,10 @@ from rayflow.core.formatting import count, percent
 from rayflow.core.formatting import reward as reward_text
 from rayflow.core.options import build
 from rayflow.core.rows import Answered
+from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.drift import Drift
 from rayflow.evaluation.limits import broken_limits
-from rayflow.evaluation.verdict import UNTRAINED, Comparison, ModelVerdict, Outcome, Rule, model_verdict
+from rayflow.evaluation.verdict import UNTRAINED, Comparison, ModelVerdict, Outcome, model_verdict
 from rayflow.evaluation.win_rate import WinRate
 from rayflow.pipeline.comparison import comparison_of, seen_prompts
 from rayflow.pipeline.plan import Plan

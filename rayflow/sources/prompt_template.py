@@ -63,16 +63,26 @@ def cell(name: str, values: Mapping[str, Any]) -> str:
     Raises:
         RowError: the row lacks the column.
     """
+    return _text(name, _cell_value(name, values))
+
+
+def target_cell(name: str, values: Mapping[str, Any]) -> str:
+    """`cell` for a column of gold answers."""
+    return target_text(_cell_value(name, values))
+
+
+def _cell_value(name: str, values: Mapping[str, Any]) -> Any:
     value = value_at(values, name)
     if value is MISSING:
         raise RowError(MISSING_COLUMN, f"has no column '{name}'; it has {', '.join(map(repr, values))}")
-    return _text(name, value)
+    return value
 
 
 def target_text(value: Any) -> str:
     """The text that is trained for a gold answer: the first of several alternatives, or an object as JSON."""
     value = json_value(value)
-    if isinstance(value, str) and isinstance(parsed := stored_as_text(value), dict):
+    parsed = stored_as_text(value) if isinstance(value, str) else None
+    if isinstance(parsed[0] if isinstance(parsed, list) and parsed else parsed, dict):
         value = parsed  # pandas writes Python's notation into a CSV cell
     if isinstance(value, list) and value and not isinstance(value[0], dict | list):
         value = value[0]

@@ -51,7 +51,7 @@ from rayflow.sources.layouts.prompts import parse_prompt
 from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
 from rayflow.sources.metadata import checks_of, json_text, metadata_of
 from rayflow.sources.options import PromptSource
-from rayflow.sources.prompt_template import cell, read_templated
+from rayflow.sources.prompt_template import cell, read_templated, target_cell
 from rayflow.sources.published import GYM_REQUEST, gym_request, read_published
 from rayflow.sources.tool_conversations import uses_tools, without_nulls
 from rayflow.storage.paths import as_place
@@ -164,7 +164,8 @@ class RowReader:
         found = plain(values) if template is None else read_templated(values, template, plain)
         row.restore(found.columns)
         if "target" in self._named.paths:
-            found.values["target"] = cell(self._named.paths["target"], row.raw).strip() or None
+            read_cell = target_cell if self._source.reader_version > 2 else cell
+            found.values["target"] = read_cell(self._named.paths["target"], row.raw).strip() or None
         return found
 
     def single(self, values: dict[str, Any]) -> Prompt:

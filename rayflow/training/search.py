@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from rayflow.core.options import build
-from rayflow.evaluation.verdict import Rule
+from rayflow.core.verdict_rules import Rule
 from rayflow.losses.base import needs
 from rayflow.training.options import TrainOptions
 

@@ -6,8 +6,9 @@ import pytest
 from rayflow.config.refresh import PromoteOptions
 from rayflow.core.rows import Verdict
 from rayflow.core.stats import sign_flip_p
+from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.constant import Constant
-from rayflow.evaluation.verdict import Comparison, Outcome, Rule, model_verdict
+from rayflow.evaluation.verdict import Comparison, Outcome, model_verdict
 from rayflow.refresh.model.gate import standing_objections
 
 SIZES = [8, 20, 50, 200, 1000]

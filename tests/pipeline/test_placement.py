@@ -28,7 +28,8 @@ class Stage:
 
 
 def placed(nodes: list[NodeOptions], *steps: tuple[Stage, ...]) -> dict:
-    plan = SimpleNamespace(config=SimpleNamespace(compute=ComputeOptions(nodes=tuple(nodes))), steps=steps)
+    compute = ComputeOptions(nodes=tuple(nodes))
+    plan = SimpleNamespace(config=SimpleNamespace(compute=compute), steps=steps, stages={})
     return {name: dict(found) for name, found in place(plan).items()}
 
 

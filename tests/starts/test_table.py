@@ -132,9 +132,9 @@ def initialized(answers, suffix="jsonl", column="query", options=()):
 def test_each_kind_of_answer_gets_a_reward_that_gives_the_trained_text_full_marks(
     answer, said, wrong, suffix
 ):
-    output, config = initialized(map(answer, range(20)), suffix)
+    output, config = initialized(map(answer, range(60)), suffix)
     reward, rows = build("reward", config.reward), prompts(config.prompts.train)
-    assert said in output and len(rows) > 12
+    assert said in output and len(rows) > 36
     for row in rows:
         right, other = reward.score(row, [row.target, wrong(row.target)])
         assert right == pytest.approx(1) and other < 0.9

@@ -101,7 +101,7 @@ def test_an_unknown_head_sees_the_columns_that_predict_a_response():
         got = response_logprobs(model, batch)
     assert torch.allclose(got, one_by_one(model, [group]), atol=1e-4)
     rows = {shape[1] for shape in shapes.seen if len(shape) == 3 and shape[2] == model.config.vocab_size}
-    assert rows == {9}  # of 39 columns
+    assert rows == {10}  # the last of 39 columns, from the first that predicts a response
 
 
 @pytest.mark.parametrize("shared", [True, False])

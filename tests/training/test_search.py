@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from pydantic import ValidationError
 
-from rayflow.evaluation.verdict import Rule
+from rayflow.core.verdict_rules import Rule
 from rayflow.training.options import TrainOptions
 from rayflow.training.search import DIVERGED, Candidate, first_rate, next_point, rate_text, winner
 

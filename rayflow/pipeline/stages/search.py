@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Any
 from rayflow.core.formatting import duration, percent, verbatim
 from rayflow.core.options import KindOptions, build
 from rayflow.core.rows import Row
+from rayflow.core.verdict_rules import Rule
 from rayflow.errors import DivergedError
 from rayflow.evaluation.limits import broken_limits
-from rayflow.evaluation.verdict import Comparison, Rule, model_verdict
+from rayflow.evaluation.verdict import Comparison, model_verdict
 from rayflow.models.resolve import CHECKSUMS, fetched
 from rayflow.pipeline.comparison import comparison_of, seen_prompts
 from rayflow.pipeline.stages.base import StageContext, Step, read_rows

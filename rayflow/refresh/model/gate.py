@@ -10,9 +10,10 @@ from rayflow.config import RunConfig
 from rayflow.config.refresh import PromoteOptions
 from rayflow.core.formatting import percent
 from rayflow.core.options import build
+from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.collapse import MAX_PROMPTS
 from rayflow.evaluation.limits import guard_rates, reward_parts
-from rayflow.evaluation.verdict import Outcome, Rule
+from rayflow.evaluation.verdict import Outcome
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.history import BenchmarkChange, ModelResult

@@ -110,6 +110,8 @@ class NamedColumns:
                 continue
             roles[column] = f"holds {path}" if steps and role != "messages" else role
             is_taken = not steps or role in ("prompt", "messages", "response")
+            if role == "target" and self._source.reader_version > 2 and _has_other_question(row, column):
+                is_taken = True  # or the answers in `query.0` would be read as a part of the question
             if is_taken and not (role == "target" and _is_answer_anyway(column, row)):
                 self._remove(column, values)
         for name in row:

@@ -100,6 +100,9 @@ class Stage:
     models = ()
     actor = True
 
+    def resources(self) -> tuple:
+        return ()
+
 
 def started(runner: RayRunner, *stages: Stage) -> None:
     """`RayRunner.start` after Ray has answered."""

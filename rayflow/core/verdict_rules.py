@@ -1,0 +1,20 @@
+"""The names of the rules in `rayflow.evaluation.verdict`, which runs store and a search reads."""
+
+from enum import StrEnum
+
+
+class Rule(StrEnum):
+    """What can speak against a model, besides the limits. Each is a key of `ModelVerdict.reasons`."""
+
+    UNTRAINED = "untrained"
+    UNCOMPARED = "not_compared"
+    SEEN = "seen_prompts"
+    FLAT = "equal_rewards"
+    LOSS = "win_rate_loss"
+    MEAN_LOSS = "mean_loss"
+    OPINION_LOSS = "second_opinion_loss"
+    BENCHMARK_LOSS = "benchmark_loss"
+    NO_GAIN = "no_gain"
+    LOWER_MEAN = "lower_mean"
+    FAILURES = "failures"
+    CONSTANT = "constant_answer"

@@ -1,0 +1,1 @@
+"""`rayflow generate`: from a run, a nightly table or a model to the job in `rayflow.generation`."""
