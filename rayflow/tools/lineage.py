@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pipeline.plan import SOURCE_PREFIX, stored_stages
-from rayflow.pipeline.run_dir import no_job
+from rayflow.pipeline.run_dir import no_job, stored_choice
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.recipe import PARTS
@@ -106,8 +106,15 @@ def trace(folder: Place, text: str) -> dict[str, Any]:
     # Of a prompt that was learned from, an index is that of a candidate.
     sides = None if learned and path.candidates else held_out(asked, path.prompt, path.candidates, _candidate)
     trained = next((a for a in stages if a.name == "train" and a.identity), None)
-    if trained is not None and own:
+    validation = next((a for a in stages if a.name == "valid-prompts" and a.identity), None)
+    # Only prompts that were set aside have an input stage, and training skips only those.
+    set_aside = validation and validation.identity.get("inputs") and _find(validation, path.prompt)
+    if set_aside:
+        records[validation.name] = _record(validation, set_aside[0])
+    elif trained is not None and own:
         records["train"] = _record(trained, None)
+        if (choice := stored_choice(folder)).get("candidates"):
+            records["train"]["chosen"] = {key: choice[key] for key in ("learning_rate", "scale")}
     told = columns or asked.get("eval-prompts", {})
     return {
         "id": text,
@@ -371,6 +378,7 @@ def lineage_lines(found: dict[str, Any]) -> list[str]:
     for name, stage in found["stages"].items():
         lines += ["", f"{name}  {stage['fingerprint']}{_when(stage)}"]
         lines += [f"  {key:<30}{value}" for key, value in _leaves(stage["made_from"])]
+        lines += [f"  {key:<30}{value}" for key, value in _leaves(stage.get("chosen"), "chosen")]
     return lines
 
 

@@ -4,6 +4,7 @@ import json
 from pathlib import Path
 
 import numpy as np
+import pyarrow.parquet as pq
 import pytest
 from typer.testing import CliRunner
 
@@ -13,6 +14,7 @@ from rayflow.engines.base import Generation
 from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ConfigError
 from rayflow.pipeline.status import read_status
+from rayflow.tools.lineage import lineage_lines, trace
 
 pytestmark = pytest.mark.long
 SEARCH = {"train.choose": {"scales": [], "limits": {"max_drift": None}}}
@@ -150,3 +152,12 @@ def test_a_limit_is_lifted_without_training_again(run):
     assert run(respond, lifted | {"name": "s", "train.choose.scales": []})[0]["choice"]["better"]
     with pytest.raises(ConfigError, match="differ: remove one"):
         run(respond, lifted | {"train.choose.limits.max_drift": 1})
+
+
+def test_lineage_names_the_winner_and_no_training_for_a_row_that_was_set_aside(run):
+    run(lambda i, trained: str(i if trained else -1), SEARCH | {"train.learning_rate": 1e-4})
+    (shard,) = Path("runs/r").glob("01-prompts/shards/*.parquet")
+    found = [trace(Path("runs/r"), each) for each in pq.read_table(shard)["prompt_id"].to_pylist()]
+    trained = [each for each in found if "train" in each["stages"]]
+    assert len(trained) == 16 and sum("valid-prompts" in each["stages"] for each in found) == 4
+    assert ["chosen.learning_rate", "0.0001"] in map(str.split, lineage_lines(trained[0]))

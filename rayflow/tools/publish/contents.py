@@ -217,8 +217,10 @@ def _data_set(name: str, config: RunConfig | None, wishes: Wishes, folder: Path)
         text += "\n| | |\n|---|---|\n" + "".join(
             f"| {key} | {escape_markdown(value)} |\n" for key, value in facts.items()
         )
+    is_model_labelled = config is not None and config.reward is not None
+    text += "\nNo person has labelled these pairs. " if is_model_labelled else "\n"
     text += (
-        "\nNo person has labelled these pairs. `score_chosen` and `score_rejected` are the reward's scores, "
+        "`score_chosen` and `score_rejected` are the reward's scores, "
         'where it gave any; a response whose `finish_reason` is "length" was truncated.'
     )
     usage = 'from datasets import load_dataset\n\npairs = load_dataset(REPO, split="train")'
