@@ -6,7 +6,7 @@ import math
 
 _BYTES = ("B", "KiB", "MiB", "GiB", "TiB")
 NONE = "–"
-_DESCRIBED = ("SFT model", "SFT policy", "targets", "trained model", "model in service")
+_DESCRIBED = ("starting model", "SFT model", "SFT policy", "targets", "trained model", "model in service")
 _TOLD_APART = ("policy (", "baseline (")
 
 

@@ -234,7 +234,7 @@ def verdict_lead(section: VerdictSection, training_gain: str) -> Iterator[str]:
     elif section.candidates:
         average = "" if section.scale == 1 else f", with its update scaled by {section.scale:g}"
         chosen = f"Learning rate {rate_text(section.learning_rate)}{average}"
-        yield f"{chosen}, chosen from {count(len(section.candidates), 'candidate')} on the validation prompts."
+        yield f"{chosen}, chosen from {count(len(section.candidates), 'model')} on the validation prompts."
 
 
 def _conclusion(opinion: Opinion) -> str:
@@ -290,7 +290,7 @@ def _cause_in_search(section: VerdictSection) -> str:
     if not best.broken:
         return f"At the best rate, {best.faults[0]}. Check the reward with `rayflow try-reward`."
     faults, advice = "; ".join(best.faults), _limit_advice(best.broken, section)
-    return f"Every candidate that gained breaks a limit. The best one: {faults}. {advice}"
+    return f"Every model that gained breaks a limit. The best one: {faults}. {advice}"
 
 
 def _cause_of_no_gain(section: VerdictSection, drifts: list[float]) -> str:

@@ -64,6 +64,11 @@ class EvaluationSection(WinRate):
     baseline_cut: float | None = None
 
     @property
+    def baseline_label(self) -> str:
+        """What the page calls the baseline. `baseline` is also a value of `summary.json`, and so cannot change."""
+        return "starting model" if self.is_start and self.baseline == "SFT model" else self.baseline
+
+    @property
     def prompts_are(self) -> str:
         """What the report calls these prompts: "held-out" is a claim."""
         return "evaluation" if self.num_seen else "held-out"
@@ -159,7 +164,7 @@ def evaluation_figures(section: EvaluationSection) -> list[Figure]:
         found += overlaid(
             "Rewards before and after training",
             [
-                Layer("before", section.baseline, section.baseline_rewards),
+                Layer("before", section.baseline_label, section.baseline_rewards),
                 Layer("after", "trained model", section.policy_rewards),
             ],
             f"reward on {section.prompts_are} prompts",
@@ -169,7 +174,7 @@ def evaluation_figures(section: EvaluationSection) -> list[Figure]:
         found += overlaid(
             "Response lengths before and after training",
             [
-                Layer("before", section.baseline, section.baseline_lengths),
+                Layer("before", section.baseline_label, section.baseline_lengths),
                 Layer("after", "trained model", section.policy_lengths),
             ],
             "tokens per response",
@@ -177,7 +182,7 @@ def evaluation_figures(section: EvaluationSection) -> list[Figure]:
             "length. A peak at the right edge means responses truncated at the token limit.",
             whole=True,
         )
-    thoughts = (section.baseline, section.baseline_thoughts), ("trained model", section.policy_thoughts)
+    thoughts = (section.baseline_label, section.baseline_thoughts), ("trained model", section.policy_thoughts)
     return found + thought_figures(*thoughts)
 
 
@@ -230,7 +235,7 @@ def evaluation_notes(section: EvaluationSection, penalty: float | None) -> list[
             " Part of the change in reward may be due to length alone."
         )
     if section.policy_cut is not None and stops_less(section.policy_cut, section.baseline_cut):
-        shares = section.policy_cut, section.baseline, section.baseline_cut
+        shares = section.policy_cut, section.baseline_label, section.baseline_cut
         todo = ", or ".join(against_cuts(penalty))
         sense = "" if penalty is None else ", so that training prefers responses that end"
         found.append(f"{unstopped_note('the trained model', *shares)} {todo.capitalize()}{sense}.")
@@ -314,7 +319,7 @@ def baseline_phrase(section: EvaluationSection) -> str:
     if section.baseline != "SFT model":
         return words.the(section.baseline)
     if section.is_start:
-        return "the model it started from (SFT model)"
+        return "the starting model"
     return "the SFT model (which is not the one that training started from)"
 
 

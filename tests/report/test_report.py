@@ -376,7 +376,7 @@ def test_an_undecided_interval_is_not_called_a_win():
 
 
 def test_a_baseline_that_training_did_not_start_from_is_not_called_its_start():
-    assert "of comparisons with the model it started from (SFT model)." in lead(example.finished())
+    assert "of comparisons with the starting model." in lead(example.finished())
     later = replace(example.finished(), evaluation=replace(example.finished().evaluation, is_start=False))
     assert "with the SFT model (which is not the one that training started from)." in lead(later)
     targets = replace(later, evaluation=replace(later.evaluation, baseline="targets"))
