@@ -112,7 +112,6 @@ def test_the_tables_are_those_of_the_stored_responses():
         script["texts"](prompts, responses, verdicts),
     ):
         assert table in page
-    assert script["drawing"](met) == (STUDY / "kinds.svg").read_text()
     assert script["tradeoff"](verdicts) == (STUDY / "tradeoff.svg").read_text()
     lines = Path("jobs/prompts/constraints-train.jsonl").read_text().splitlines()
     trained = {name.partition(":")[2] for line in lines for name in json.loads(line)["instruction_id_list"]}

@@ -33,7 +33,7 @@ train:
   stay_close: 2
   precision: float32
   checkpoint_every_steps: 0
-  choose: {scales: [0.5], limits: {max_drift: 0.02}}    # the whole adapter is within the default limit, and does harm
+  choose: {scales: [0.5], limits: {max_drift: 0.02}}    # the unscaled adapter is within the default limit, and does harm
 
 evaluate:
   temperature: 0

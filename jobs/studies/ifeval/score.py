@@ -1,4 +1,4 @@
-"""Scores the study's stored responses again, and writes tables.md and two pictures beside them.
+"""Scores the study's stored responses again, and writes tables.md and tradeoff.svg beside them.
 
     python jobs/studies/ifeval/score.py google/IFEval
 
@@ -181,40 +181,6 @@ def texts(
     return table(("model", *headings, "all instructions met, no guard failed"), rows)
 
 
-def drawing(met: Mapping[str, Mapping[str, list[bool]]]) -> str:
-    """One line for each kind, from the untrained model's accuracy to the mean of the seeds."""
-    seeds = [own for model, own in met.items() if model.startswith("seed-")]
-    before = {name: np.mean(own) for name, own in met["before"].items()}
-    after = {name: np.mean([each[name] for each in seeds]) for name in before}
-    names = sorted(
-        before, key=lambda name: (name in HELD_OUT, name not in EDITED, before[name] - after[name])
-    )
-    left, width, top, step = 290, 400, 56, 17
-    bottom, blue, orange = top + step * len(names), "#2a6fbb", "#d9620f"
-    parts = [
-        f'<rect width="100%" height="100%" fill="#fff"/><text x="12" y="22" font-size="14">IFEval instructions met, '
-        f'<tspan fill="{blue}">○ before</tspan> and <tspan fill="{orange}">● after</tspan> (the whole adapter)</text>'
-    ]
-    for percent in range(0, 101, 25):
-        x = left + width * percent / 100
-        parts.append(
-            f'<path d="M{x:.0f} {top - 12}V{bottom - 6}" stroke="#ddd"/>'
-            f'<text x="{x:.0f}" y="{bottom + 10}" text-anchor="middle">{percent}%</text>'
-        )
-    for index, name in enumerate(names):
-        y, old, new = top + step * index, left + width * before[name], left + width * after[name]
-        label = name.replace("_", " ") + (
-            " (held out)" if name in HELD_OUT else "" if name in EDITED else " (no edit)"
-        )
-        parts.append(
-            f'<text x="{left - 12}" y="{y + 4}" text-anchor="end">{label}</text>'
-            f'<path d="M{old:.1f} {y}H{new:.1f}" stroke="#999"/>'
-            f'<circle cx="{old:.1f}" cy="{y}" r="4" fill="#fff" stroke="{blue}" stroke-width="2"/>'
-            f'<circle cx="{new:.1f}" cy="{y}" r="4.5" fill="{orange}"/>'
-        )
-    return svg(parts, left + width + 30, bottom + 22)
-
-
 def tradeoff(verdicts: Mapping[str, Verdicts]) -> str:
     """Each model's gain on IFEval, against its relative damage by each measure of damage.json."""
     measured = json.loads((HERE / "damage.json").read_text(encoding="utf-8"))
@@ -226,8 +192,8 @@ def tradeoff(verdicts: Mapping[str, Verdicts]) -> str:
     }
     styles = {
         "before": ("before", "#000"),
-        "half": ("half the adapter", "#2a6fbb"),
-        "seed": ("the whole adapter", "#d9620f"),
+        "half": ("scaled adapter", "#2a6fbb"),
+        "seed": ("unscaled adapter", "#d9620f"),
         "teacher": ("teacher", "#777"),
     }
     legend = "".join(
@@ -289,7 +255,6 @@ def main() -> None:
     page = "<!-- Written by score.py -->\n# IFEval: all numbers\n\nAccuracies and fractions are in percent.\n"
     page += "".join(f"\n## {title}\n\n{text}" for title, text in sections.items())
     (HERE / "tables.md").write_text(page, encoding="utf-8")
-    (HERE / "kinds.svg").write_text(drawing(met), encoding="utf-8")
     (HERE / "tradeoff.svg").write_text(tradeoff(own), encoding="utf-8")
     print(page)
 

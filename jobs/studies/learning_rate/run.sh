@@ -11,7 +11,7 @@ variant() {
   [ -d "runs/$name" ] || rayflow select "runs/$base" --name "$name" "${@/#/--set=}"
   rayflow run "runs/$name"
 }
-# Six fixed rates. Their validation prompts are the test prompts, so that each candidate's row is its test result.
+# Six fixed rates. Their validation prompts are the test prompts, so that each rate's row is its test result.
 grid() {
   variant "$1-grid" "$1" "train.learning_rate=$2" 'train.choose.scales=[]' prompts.evaluation=null \
     "prompts.validation.path=prompts/$task-test.jsonl"
