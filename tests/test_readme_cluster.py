@@ -51,7 +51,7 @@ def test_a_job_is_submitted_with_more_samplers_and_then_scheduled(tiny_model, tm
         assert done.returncode == 0, done.stdout + done.stderr
         assert list(Path("runs/mine").glob("*-train/model/*.safetensors"))
 
-        refresh, schedule = block("bash", "refresh night.yaml").splitlines()
+        refresh, schedule, _ = block("bash", "refresh night.yaml").splitlines()
         done = typed(refresh, "--set", "compute.runner=local")
         # The fake engine ignores the weights, so the model cannot be better.
         assert done.returncode == 3 and not Path("deployed").exists(), done.stdout + done.stderr

@@ -277,11 +277,13 @@ def write_report(data: ReportData, folder: Place | str) -> Place:
 
 def render(data: ReportData) -> str:
     """The page as text."""
+    result, *findings = lead(data).split("\n")
     return render_template(
         "run.html.j2",
         data=data,
         steps=[part.strip() for part in data.method.split(" x ")],
-        lead=lead(data),
+        lead=result,
+        findings=findings,
         cards=cards(data),
         notes=notes(data),
         judge=_judge(data.reward),
