@@ -171,11 +171,12 @@ class Plan:
 
     @property
     def skipped(self) -> list[str]:
-        """The stages that would evaluate such a copy."""
+        """The stages that would evaluate such a copy. Prompts are still read: they record the split."""
         if not self.is_untrained:
             return []
         names = list(self.stages)
-        return [name for name in names[names.index("train") :] if not self.artifacts[name].committed]
+        later = names[names.index("train") :]
+        return [name for name in later if self.stages[name].inputs and not self.artifacts[name].committed]
 
     def left(self, only: Collection[str] | None = None, redo: Collection[str] = ()) -> list[Stage]:
         """The stages that are to be computed, in order.

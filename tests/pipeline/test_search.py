@@ -318,4 +318,5 @@ def test_a_damaged_measurement_is_repeated(tmp_path, tiny_model, monkeypatch):
     (shard,) = tmp_path.glob("runs/**/*valid-sample-policy/shards/*.parquet")
     whole = shard.read_bytes()
     shard.write_bytes(whole[:100])
-    assert run(settings)[1]["choice"]["candidates"][1]["win_rate"] and shard.read_bytes() == whole
+    assert run(settings)[1]["choice"]["candidates"][1]["win_rate"]
+    assert [each.read_bytes() for each in shard.parent.glob("*.parquet")] == [whole]

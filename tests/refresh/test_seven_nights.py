@@ -89,6 +89,7 @@ def configure(nightly: Nightly, model: str) -> None:
         "evaluate": {
             "num_samples": 8,
             "num_resamples": 2000,
+            "limits": {"max_drift": None},  # a random model that learns anything drifts far
             "benchmarks": [benchmark | {"max_tokens": 10, "num_samples": 8}],
         },
         "compute": {"runner": "local", "shard_size": 32},

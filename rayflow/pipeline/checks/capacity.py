@@ -568,6 +568,8 @@ def _source_rows(plan: Plan, stage: Stage) -> int | None:
 def num_rows(source: PromptSource) -> int | None:
     """About how many rows a large source has; None where they would have to be read for that."""
     total = _of_mix(source) if source.mix else _in_files(data_files(source))
+    if total is not None and source.hash_range:
+        total = round(total * (source.hash_range[1] - source.hash_range[0]))
     return source.limit if total is None else min(total, source.limit or total)
 
 
