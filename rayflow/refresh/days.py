@@ -30,6 +30,7 @@ class Days:
         per_day: whether every day has data of its own, which adds to the table.
         warnings: about days whose data stays unread, or has changed since it was read.
         sizes: by day, the bytes of its own data.
+        undated_tasks: those of a mix's datasets without `{date}`.
     """
 
     sources: dict[str, PromptSource]
@@ -37,6 +38,7 @@ class Days:
     per_day: bool = False
     warnings: tuple[str, ...] = ()
     sizes: dict[str, int | None] = field(default_factory=dict)
+    undated_tasks: frozenset[str] = frozenset()
 
 
 def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_up: bool = True) -> Days:
@@ -51,8 +53,10 @@ def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_u
         return Days({day: own})
     sizes = {day: _size(config, day)}  # before the rows: a file that grows meanwhile is read again
     sources = {day: found} if (found := _with_rows(own)) else {}
+    daily = {part.task for part in datasets_of(own) if part not in datasets_of(config.prompts.train)}
+    undated = frozenset(part.task for part in datasets_of(own) if part.task and part.task not in daily)
     if own == config.prompts.train or not catch_up:
-        return Days(sources, per_day=own != config.prompts.train, sizes=sizes)
+        return Days(sources, per_day=own != config.prompts.train, sizes=sizes, undated_tasks=undated)
     skipped, absent, warnings = [], [], []
     on_hub = any(is_on_hub(part.path) for part in _leaves(own))
     last = max((each for each in folder.finished_days() if each < day), default=day)
@@ -82,7 +86,7 @@ def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_u
             f"The days after {last} and before {first} were skipped, and refresh.catch_up_days does not reach them. "
             "Raise it, or run each with --date."
         )
-    return Days(sources, tuple(reversed(skipped)), True, tuple(warnings), sizes)
+    return Days(sources, tuple(reversed(skipped)), True, tuple(warnings), sizes, undated)
 
 
 def config_of_day(config: RefreshConfig, day: str) -> RefreshConfig:

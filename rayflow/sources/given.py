@@ -21,6 +21,8 @@ FAILED_CALL = "call without a response"
 SKIPPED = (UNRATED, REPEATED, SURPLUS, NOT_CONTINUED, FAILED_CALL)
 UNTIL = "until "
 """Before a date, it marks stored votes whose own day is unknown."""
+EVERY_DAY = "(every day)"
+"""In place of a date, for a mix's dataset that every night reads again. It sorts before all dates."""
 _UNDATED = ""
 Votes = dict[str, tuple[Decimal, int]]
 """By day, the sum and the number of ratings. Decimal sums keep equal means equal, whatever the order of the rows."""

@@ -57,12 +57,14 @@ def test_token_ids_are_those_of_transformers_also_after_a_truncating_call(tiny_m
     assert token_ids(tokenizer, text) == expected
 
 
-def night(tmp_path, model, day, rows, name="{date}.jsonl", **options):
+def night(tmp_path, model, day, rows, name="{date}.jsonl", undated=None, **options):
     """The promoted table's reward of each response."""
     date = f"2026-12-0{day}"
     refresh = {"missing": "keep", "gate": dict.fromkeys(GateOptions.model_fields)}
     settings = given(tmp_path, model, [], refresh=refresh, select="all")
     settings["prompts"] = {"train": {"path": str(tmp_path / name)}}
+    if undated:
+        settings["prompts"]["train"] = {"mix": [settings["prompts"]["train"], undated]}
     write(tmp_path / name.format(date=date), rows)
     rayflow.refresh(settings, date=date, **options)
     folder, rewards = RefreshFolder(tmp_path / "given"), {}
@@ -86,6 +88,13 @@ def test_votes_add_up_over_nights_and_a_day_replaces_its_own(tiny_model, tmp_pat
     assert night(tmp_path, tiny_model, 1, [vote("a", 5)], recompute=True) == {"a": 4.5, "d": 3}
     write(tmp_path / "2026-12-02.jsonl", [*second, vote("a", 0)])  # a late vote
     assert night(tmp_path, tiny_model, 3, []) == {"a": 3, "d": 3}
+
+
+def test_an_undated_log_beside_daily_ones_counts_once(tiny_model, tmp_path):
+    archive = write(tmp_path / "archive.jsonl", [vote("a", 1), vote("b", 1)])
+    assert night(tmp_path, tiny_model, 1, [vote("a", 5)], undated=archive) == {"a": 3, "b": 1}
+    write(tmp_path / "2026-12-02.jsonl", [vote("a", 5)])  # a skipped day
+    assert night(tmp_path, tiny_model, 3, [vote("a", 5)], undated=archive) == {"a": 4, "b": 1}
 
 
 def test_a_growing_file_counts_each_vote_once(tiny_model, tmp_path):

@@ -33,7 +33,7 @@ import pyarrow.compute as pc
 
 from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig
-from rayflow.core.rows import Failure, GivenPrompt, Prompt
+from rayflow.core.rows import SOURCE_COLUMN, Failure, GivenPrompt, Prompt
 from rayflow.core.schema import from_table, schema_of
 from rayflow.errors import DataError
 from rayflow.pipeline.plans.benchmarks import training_source
@@ -42,7 +42,7 @@ from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.held_out import without_held_out
 from rayflow.refresh.table.recipe import PARTS, Recipe, columns_digest, content_of, needs_of_reward, recipe_of
 from rayflow.refresh.todo import line, read_back
-from rayflow.sources.given import UNTIL, dated, grouped, without_days
+from rayflow.sources.given import EVERY_DAY, UNTIL, dated, grouped, without_days
 from rayflow.sources.read import deduplicator, read
 from rayflow.storage.artifact import differences
 from rayflow.storage.files import read_json, replacing, write_json
@@ -292,12 +292,18 @@ class Changes:
         def rows() -> Iterator[Prompt | Failure]:
             for day, source in sorted(days.sources.items()):
                 for row in self._rows(source, GivenPrompt):
-                    yield dated(row, day) if days.per_day and isinstance(row, Prompt) else row
+                    if not days.per_day or isinstance(row, Failure):
+                        yield row
+                    elif not days.undated_tasks or row.columns.get(SOURCE_COLUMN) not in days.undated_tasks:
+                        yield dated(row, day)
+                    elif day == max(days.sources):
+                        yield dated(row, EVERY_DAY)
 
         def stored(version: int) -> Iterator[Prompt]:
             untouched = self._promoted.keys() - {row.prompt_id for row in rows() if isinstance(row, Prompt)}
             for row in self._without_own_days(stored_prompts(base.table, version, untouched)):
-                yield dated(row, UNTIL + self._promoted[row.prompt_id].date)
+                if rest := without_days(row, [EVERY_DAY] if days.undated_tasks else []):
+                    yield dated(rest, UNTIL + self._promoted[row.prompt_id].date)
 
         if self._config.refresh.missing != "keep" or base.latest is None:
             return grouped(rows())
