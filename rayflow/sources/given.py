@@ -10,7 +10,7 @@ from contextlib import closing
 from dataclasses import replace
 from decimal import Decimal
 
-from rayflow.core.rows import Failure, Prompt
+from rayflow.core.rows import SOURCE_COLUMN, Failure, Prompt
 from rayflow.models.chat.episode import Episode, episodes_of, with_episodes
 
 MAX_RESPONSES = 1024
@@ -55,6 +55,11 @@ def dated(row: Prompt, day: str) -> Prompt:
         votes = {own or day: tally for own, tally in _votes(episode).items()}
         episodes.append(_with_votes(episode, votes))
     return replace(row, metadata=with_episodes(row.metadata, episodes))
+
+
+def undated(row: Prompt, tasks: Collection[str]) -> Prompt:
+    """The row, with its votes as those of `EVERY_DAY` if it is from one of these tasks."""
+    return dated(row, EVERY_DAY) if row.columns.get(SOURCE_COLUMN) in tasks else row
 
 
 def without_days(row: Prompt, days: Collection[str]) -> Prompt | None:

@@ -7,7 +7,7 @@ are held, in eight bytes each.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -63,6 +63,7 @@ def read(
     look: Look = ignore,
     taken: Counter[str] | None = None,
     rewrite: Rewrite | None = None,
+    undated_tasks: Collection[str] = (),
 ) -> Iterator[Prompt | Failure]:
     """Records of a source in order; a row that cannot be used, or came before, is a `Failure`.
 
@@ -74,6 +75,7 @@ def read(
         look: see `Look`.
         taken: counts the usable rows of each source of a mix, by its name.
         rewrite: changes each record before duplicates are looked for; not those of a mix.
+        undated_tasks: the logs of a mix whose votes are marked as `given.EVERY_DAY`.
 
     Raises:
         DataError: a file cannot be read.
@@ -81,6 +83,8 @@ def read(
     rows = _records(source, record, look, IdSet(), Counter() if taken is None else taken, rewrite)
     if record is not GivenPrompt or getattr(build("layout", source.layout), "reads_as_written", False):
         return rows  # a refresh writes its rows grouped
+    if undated_tasks:
+        rows = (given.undated(row, undated_tasks) if isinstance(row, Prompt) else row for row in rows)
     return given.grouped(rows, is_rated=any("reward" in part.paths for part in datasets_of(source)))
 
 

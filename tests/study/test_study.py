@@ -419,7 +419,10 @@ def test_a_dry_run_checks_the_parts_and_tells_the_rows(tiny_model: str, tmp_path
 
 def test_a_row_learns_from_a_second_proxy_that_saw_fewer_prompts(tiny_model, tmp_path):
     rows = "rows={weak: {title: Weak, settings: {reward.model: '{proxy_weak}'}}}"
-    more = "proxies={weak: {data.train.limit: 6}}", "proxy.data.train.layout=groups"
+    more = (
+        "proxies={weak: {data.train.limit: 6, data.holdout_fraction: 0.5}}",
+        "proxy.data.train.layout=groups",
+    )
     study = small(tiny_model, tmp_path, "seeds=[1]", "sweeps={}", "tables={}", rows, *more)
     StudyRun(study, Console(quiet=True)).run()
     root = study.config.root

@@ -33,7 +33,7 @@ import pyarrow.compute as pc
 
 from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig
-from rayflow.core.rows import SOURCE_COLUMN, Failure, GivenPrompt, Prompt
+from rayflow.core.rows import Failure, GivenPrompt, Prompt
 from rayflow.core.schema import from_table, schema_of
 from rayflow.errors import DataError
 from rayflow.pipeline.plans.benchmarks import training_source
@@ -283,7 +283,11 @@ class Changes:
 
     def _rows(self, source: PromptSource, record: type[Prompt]) -> Iterator[Prompt | Failure]:
         prompts = self._config.prompts.model_copy(update={"train": source})
-        return read(training_source(self._config.model_copy(update={"prompts": prompts})), record)
+        source, days = (
+            training_source(self._config.model_copy(update={"prompts": prompts})),
+            self._request.days,
+        )
+        return read(source, record, undated_tasks=days.undated_tasks if days.per_day else ())
 
     def _read_given(self) -> Iterator[Prompt | Failure]:
         """With `missing: keep`, a prompt's new responses join those that readers have of it."""
@@ -294,10 +298,8 @@ class Changes:
                 for row in self._rows(source, GivenPrompt):
                     if not days.per_day or isinstance(row, Failure):
                         yield row
-                    elif not days.undated_tasks or row.columns.get(SOURCE_COLUMN) not in days.undated_tasks:
-                        yield dated(row, day)
-                    elif day == max(days.sources):
-                        yield dated(row, EVERY_DAY)
+                    elif rest := without_days(row, [] if day == max(days.sources) else [EVERY_DAY]):
+                        yield dated(rest, day)
 
         def stored(version: int) -> Iterator[Prompt]:
             untouched = self._promoted.keys() - {row.prompt_id for row in rows() if isinstance(row, Prompt)}
