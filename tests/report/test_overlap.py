@@ -88,7 +88,7 @@ def test_a_finished_run_does_not_claim_what_is_not_so(settings: dict, tiny_model
     config = RunConfig.model_validate({**settings, **changes})
     text = io.StringIO()
     job.run(config, Console(file=text, width=500))
-    assert "It was trained on 3 of the 3 evaluation prompts" in text.getvalue()
+    assert "could not be measured. The model was trained on every evaluation prompt" in text.getvalue()
     page = (config.root / "report.html").read_text()
     assert "never saw" not in page and "did not use" not in page
     assert "3 of 3 held-out prompts are among the training prompts" in page
