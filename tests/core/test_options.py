@@ -49,7 +49,7 @@ def test_settings_become_the_class_that_kind_names():
 
 def test_without_a_kind_the_papers_choice_holds_where_there_is_one():
     assert Recipe.model_validate({"selection": {"beta": 2}}).selection == RejectionSampling.Config(beta=2)
-    assert "needs a 'kind': one of by_task, chain, choice, classifier, code, constraints" in refusal(
+    assert "needs a 'kind': one of by_task, chain, choice, chrf, classifier, code, constraints" in refusal(
         reward={"model": "x"}
     )
 
