@@ -63,12 +63,15 @@ def _inherited(source: str, place: Place, console: Console) -> dict[str, Any]:
     if RefreshFolder.is_one(place):
         folder = RefreshFolder.open(place)
         model = required_pointer(folder).model
-        stored = sorted(folder.attempts.glob("*/config.yaml"), key=lambda path: path.stat().st_mtime)
+        stored: list[Place] = [*folder.attempts.glob("*/config.yaml")]
         if not stored:
             raise ArtifactError(
                 f"{place} no longer has its settings. Name its model, {model}, and set prompts.prompt_template."
             )
-        settings = _of_run(load_config(stored[-1], [], schema_of(stored[-1]), stored=True), model, place)
+        newest = max(stored, key=lambda path: path.stat().st_mtime)
+        run = load_config(newest, [], schema_of(newest), stored=True)
+        assert isinstance(run, RunConfig)
+        settings = _of_run(run, model, place)
         if _is_of_run(as_place(model)):
             _add_format(settings, open_plan(as_place(model).parent.parent))
         return settings
