@@ -49,7 +49,7 @@ class Constant:
     @property
     def sentence(self) -> str:
         """Both scores."""
-        answers = " or ".join(f'"{each[:40]}"' for each in self.answers)
+        answers = " or ".join(f'"{each}"' if len(each) <= 40 else f'"{each[:40]}…"' for each in self.answers)
         own = percent(self.policy_rewards.mean())
         return f"Always answering {answers} scores {percent(self.score)}, and the model {own}."
 
