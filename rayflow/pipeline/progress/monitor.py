@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import json
 import math
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -239,6 +240,7 @@ def _bars(console: Console) -> Progress:
         console=console,
         disable=not console.is_terminal,
         transient=True,
+        redirect_stderr=os.isatty(2),  # or rich would print the warnings that the Ray runner sends to its log
     )
 
 
