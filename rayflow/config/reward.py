@@ -74,10 +74,10 @@ class RewardConfig(JobConfig):
     """Trains a reward model on preference pairs.
 
     Attributes:
-        model: the base model: a Hub id, or a directory on disk or in a bucket. It is a decoder-only language model, or
-            for a classifier also an encoder such as MiniLM or DeBERTa.
+        model: the base model: a Hub id, or a directory on disk or in a bucket. It is a decoder-only language model, an
+            encoder such as MiniLM or DeBERTa, or for a ranker also T5.
         kind: "classifier" scores one response with a head on the model (Bradley-Terry). "ranker" reads two responses
-            and outputs the letter of the better one (RSO's pairwise ranker).
+            and picks the better one (RSO's pairwise ranker).
         chat: only `chat.thoughts` applies. It separates reasoning traces from answers, and the model is trained on
             the answers.
         train: as for a policy, without `adapter` and `choose`. The loss follows from `kind`.

@@ -103,7 +103,7 @@ def check_loading_info(
 
 
 def _is_classifier(model: Any) -> bool:
-    return type(model).__name__.endswith("ForSequenceClassification")
+    return type(model).__name__.endswith(("ForSequenceClassification", "ForTokenClassification"))
 
 
 def _is_harmless(key: str, model: Any) -> bool:
@@ -112,6 +112,10 @@ def _is_harmless(key: str, model: Any) -> bool:
         return True
     if _is_classifier(model) and (_PRETRAINING_HEADS.search(key) or _ENCODER_HEADS.match(key)):
         return True
+    if type(model).__name__.endswith("ForTokenClassification") and key.startswith(
+        ("classifier.", "pre_classifier.")
+    ):
+        return True  # a ranker starts from a sequence classifier whose head has two layers
     text = model.config.get_text_config().to_dict()
     if text.get("position_biased_input") is False and key.endswith("position_embeddings.weight"):
         return True  # DeBERTa with relative positions alone

@@ -26,8 +26,9 @@ if TYPE_CHECKING:
     import torch
     from torch import nn
 
-Role = Literal["language_model", "classifier", "new_classifier"]
-"""What a model is loaded as. A new classifier is the start of a reward model's training, and may lack its head."""
+Role = Literal["language_model", "classifier", "new_classifier", "new_ranker"]
+"""What a model is loaded as. A new one is the start of a reward model's training, and may lack its head."""
+RankerForm = Literal["causal", "seq2seq", "encoder"]
 
 _HEADS = ("score.", "classifier.", "pre_classifier.", "pooler.")
 """What a sequence classifier adds to a pretrained model."""
@@ -135,7 +136,10 @@ def meta_model(model: str, role: Role) -> Any:
     from transformers import AutoModelForSequenceClassification
 
     base = base_of(model) or model
-    if role == "language_model":
+    if role == "new_ranker" and ranker_form(read_config(base)) != "causal":
+        auto, config = _ranker_class(base)
+        loaded = _meta_checkpoint(auto, base, config, _NEW_HEADS)
+    elif role in ("language_model", "new_ranker"):
         loaded = _meta_checkpoint(loader_of(base)[0], base, read_config(base))
     elif role == "classifier":
         config = classifier_config(model)
@@ -349,6 +353,45 @@ def load_classifier(model: str, precision: Precision) -> tuple[nn.Module, set[st
             config=config,
         )
     return made, {"score.weight"} - checkpoint_tensors(path).keys()
+
+
+def ranker_form(config: Any) -> RankerForm:
+    """How a model of this configuration compares two responses (see `rankers`)."""
+    if config.to_dict().get("is_encoder_decoder"):
+        return "seq2seq"
+    return "encoder" if is_encoder(config) else "causal"
+
+
+def _ranker_class(model: str) -> tuple[Any, Any]:
+    """The Auto class and the configuration of a ranker that is not causal."""
+    from transformers import AutoModelForSeq2SeqLM, AutoModelForTokenClassification
+
+    config = read_config(model)
+    if base_of(model) is not None:
+        raise ModelError(
+            f"Ranker '{model}' is an adapter of a {config.model_type}: merge it into its base model."
+        )
+    if is_encoder(config):
+        config.num_labels = 1
+        return AutoModelForTokenClassification, config
+    if config.to_dict().get("decoder_start_token_id") is None:
+        raise ModelError(f"The config.json of '{model}' has no decoder_start_token_id, which a ranker needs.")
+    return AutoModelForSeq2SeqLM, config
+
+
+def load_ranker(model: str, dtype: torch.dtype, supplied: Collection[str] = ()) -> Any:
+    """A pairwise ranker of any form on the CPU, with every weight but `supplied` from its checkpoint."""
+    if ranker_form(read_config(model)) == "causal":
+        return load_policy(model, dtype)
+    auto, config = _ranker_class(model)
+    with _quiet():
+        return _load_checkpoint(auto, model, fetched(model), dtype, supplied, config=config)
+
+
+def load_new_ranker(model: str, precision: Precision) -> Any:
+    """The start of a ranker's training, as `load_model` loads. An encoder may lack its head."""
+    with _loading(model, precision) as dtype:
+        return load_ranker(model, dtype, _NEW_HEADS)
 
 
 def is_encoder(config: Any) -> bool:

@@ -1,4 +1,4 @@
-"""A pairwise ranker: a causal language model that reads two responses and names the better one by a letter.
+"""A pairwise ranker: a model that reads two responses and picks the better one (see `models.rankers`).
 
 Row in: a prompt with its responses. Row out: probabilities for pairs of them, or one reward each: every
 candidate is then compared with one of its siblings, in n - 1 comparisons (Eq 7).
@@ -10,19 +10,22 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar
 
 import numpy as np
-from pydantic import Field
+from pydantic import Field, field_validator
 
+from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Prompt
 from rayflow.core.seeds import rng
 from rayflow.core.stats import logit, sigmoid
 from rayflow.errors import ModelError, RewardError
-from rayflow.models.chat.ranker_prompt import comparison_token_ids, letter_ids
-from rayflow.models.loading import load_policy
+from rayflow.models.chat.ranker_prompt import LETTERS, RankerPrompt, compiled_template
+from rayflow.models.chat.template import RANKER_ENCODING
+from rayflow.models.loading import load_ranker
 from rayflow.models.prefix_sharing import common_prefix
+from rayflow.models.rankers import encoder_log_odds, first_logits
 from rayflow.models.resolve import resolve_model
 from rayflow.rewards.base import ByOrder
 from rayflow.rewards.models import Dtype, batches, checked_max_length, load_config, load_weights
@@ -143,16 +146,19 @@ class RankerReward(PairwiseByOrder):
     """The verdict on a pair is P(A) / (P(A) + P(B)), read in both orders of the two responses.
 
     What all texts of an order begin with, the context and, when all are shown behind the same response, that response
-    too, is computed once.
+    too, is computed once by a causal model.
     """
 
     class Config(PairwiseOptions):
-        """A pairwise reward model: a language model that reads two responses and outputs the letter of the better
-        one.
+        """A pairwise reward model: it reads two responses and picks the better one.
 
         Attributes:
-            model: directory or Hub id of an AutoModelForCausalLM checkpoint, in safetensors, that was trained on
-                rayflow's ranker prompt, as `rayflow train-reward` does with `kind: ranker`.
+            model: directory or Hub id of a ranker from `rayflow train-reward`, or of a causal language model or a T5
+                that outputs the letter of the better response.
+            template: the whole input that a ranker from elsewhere was trained on, up to the letter, with its special
+                tokens; T5 gets its EOS. It is a Jinja template with the variables prompt, messages, response_a,
+                response_b and bos_token.
+            letters: the two tokens with which the model picks A or B. A leading space is part of the token.
             dtype: dtype of the weights and the forward pass. The logits of the two letters are always compared in
                 float32.
             device: the PyTorch device; "auto" uses a GPU if there is one.
@@ -170,11 +176,20 @@ class RankerReward(PairwiseByOrder):
         device: str = "auto"
         batch_tokens: int = Field(default=16384, gt=0)
         max_length: int | None = Field(default=None, gt=0)
+        template: Annotated[str | None, Earlier(absent=None)] = None
+        letters: Annotated[tuple[str, str], Earlier(absent=list(LETTERS))] = LETTERS
+
+        @field_validator("template")
+        @classmethod
+        def _shows_both_responses(cls, template: str | None) -> str | None:
+            if template is not None:
+                compiled_template(template)
+            return template
 
     def __init__(self, options: Config) -> None:
         super().__init__(options)
         self._model: Any = None
-        self._tokenizer: Any = None
+        self._prompt: Any = None
         self._max_length = 0
 
     @property
@@ -183,29 +198,49 @@ class RankerReward(PairwiseByOrder):
         return (resolve_model(self.options.model),)
 
     def check(self, settings: Mapping[str, Any]) -> None:
-        """Raise `ModelError` if the model's config.json is that of a sequence classifier."""
+        """Raise `ModelError` if the model's config.json is no ranker's, or `ConfigError` for unusable letters."""
         names = settings.get("architectures") or []
         if any(name.endswith("ForSequenceClassification") for name in names):
             raise ModelError(
-                f"Reward model '{self.options.model}' is a {names[0]}, not a language model. A ranker is saved "
-                "from AutoModelForCausalLM; for this model use `kind: classifier`."
+                f"Reward model '{self.options.model}' is a {names[0]}, not a language model or a ranker: use "
+                "`kind: classifier`."
             )
+        if self._new_prompt().form == "encoder" and RANKER_ENCODING not in settings.items():
+            raise ModelError(
+                f"Reward model '{self.options.model}' is an encoder that was not trained as a ranker. Train it "
+                "with `rayflow train-reward` and `kind: ranker`."
+            )
+
+    def warnings(self, settings: Mapping[str, Any]) -> list[str]:
+        """A sentence if the model with this config.json may not know the prompt that it gets."""
+        if self.options.template is not None or RANKER_ENCODING in settings.items():
+            return []
+        return [
+            f"Ranker '{self.options.model}' gets rayflow's prompt, but is not marked as trained on it, so its verdicts "
+            "may be random. Set the reward's template and letters to those of its model card. A ranker from "
+            "`rayflow train-reward` before version 0.5 needs no change."
+        ]
+
+    def _new_prompt(self) -> RankerPrompt:
+        options = self.options
+        return RankerPrompt(*load_config(options.model, "ranker"), options.template, options.letters)
 
     def setup(self) -> None:
         """Load the model, and leave of its vocabulary the two letters.
 
         Raises:
-            ModelError: the folder cannot be used, holds no language model, or cannot tell the letters apart.
-            ConfigError: `max_length` does not fit the model.
+            ModelError: the folder cannot be used, holds no ranker, or cannot tell the letters apart.
+            ConfigError: `max_length`, `template` or `letters` does not fit the model.
             MissingPackageError: torch or transformers is not installed.
         """
-        config, self._tokenizer = load_config(self.options.model, "ranker")
+        config, tokenizer = load_config(self.options.model, "ranker")
         self.check(config.to_dict())
         path = resolve_model(self.options.model)
-        self._max_length = checked_max_length(path, config, self._tokenizer, self.options.max_length)
-        letters = letter_ids(self._tokenizer)
-        self._model = load_weights(load_policy, path, self.options.dtype, self.options.device)
-        _keep_only(self._model, letters, path)
+        self._max_length = checked_max_length(path, config, tokenizer, self.options.max_length)
+        self._prompt = self._new_prompt()
+        self._model = load_weights(load_ranker, path, self.options.dtype, self.options.device)
+        if self._prompt.form != "encoder":
+            _keep_only(self._model, self._prompt.labels, path)
 
     def close(self) -> None:
         """Free the model."""
@@ -224,7 +259,7 @@ class RankerReward(PairwiseByOrder):
         return np.stack([shown_first, shown_second], axis=1)[[position[pair] for pair in texts]]
 
     def _encode(self, prompt: Prompt, pairs: Sequence[tuple[str, str]]) -> list[list[int]]:
-        sequences = [comparison_token_ids(self._tokenizer, prompt.text, a, b).tolist() for a, b in pairs]
+        sequences = [self._prompt.token_ids(prompt, a, b).tolist() for a, b in pairs]
         longest = max(map(len, sequences))
         if longest > self._max_length:
             raise RewardError(
@@ -238,7 +273,7 @@ class RankerReward(PairwiseByOrder):
         """log P(A) / P(B) behind each sequence: [s] float64."""
         import torch
 
-        shared = common_prefix(sequences)
+        shared = common_prefix(sequences) if self._prompt.form == "causal" else 0
         odds = np.empty(len(sequences))
         try:
             with torch.inference_mode():
@@ -264,14 +299,19 @@ class RankerReward(PairwiseByOrder):
     def _forward(self, sequences: list[list[int]], begin: Any) -> np.ndarray:
         """Log-odds [b] float64 of b sequences that go on behind the shared beginning.
 
-        They are padded on the right, where a causal model's earlier positions do not see it: so no mask is
-        needed, and any token will do.
+        They are padded on the right, where a causal model's earlier positions do not see it: so it needs no
+        mask, and any token will do.
         """
         import torch
 
         width = max(map(len, sequences))
         ids = torch.tensor([s + [0] * (width - len(s)) for s in sequences]).to(self._model.device)
         ends = torch.tensor([len(s) - 1 for s in sequences])
+        if self._prompt.form != "causal":
+            mask = (torch.arange(width) <= ends[:, None]).to(ids)
+            if self._prompt.form == "encoder":
+                return encoder_log_odds(self._model, self._prompt.tokenizer, ids, mask).double().cpu().numpy()
+            return -first_logits(self._model, ids, mask).double().diff()[:, 0].cpu().numpy()
         cache = copy.deepcopy(begin)
         if cache is not None:
             cache.batch_repeat_interleave(len(sequences))

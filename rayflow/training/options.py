@@ -18,8 +18,8 @@ from pydantic import (
 from rayflow.core.compatibility import Earlier
 from rayflow.core.options import STORED, LossOptions, Options
 
-Objective = Literal["policy", "reward"]
-"""What is trained: a policy, or a reward model (see `scorers`)."""
+Objective = Literal["policy", "reward", "ranker"]
+"""What is trained: a policy, a classifier or a pairwise ranker (see `scorers`)."""
 Precision = Literal["bfloat16", "float32"]
 Rounding = Literal["stochastic", "nearest"]
 """How float32 master weights become bfloat16 weights (see `backends.rounding`)."""
@@ -72,6 +72,8 @@ class ChoiceOptions(Options):
         scales: the averages that may be tried: start + scale * (trained - start). For LoRA, the adapter's scale.
         first_rate: where `learning_rate: auto` begins, in place of a guess. Later rounds and refreshes begin at the
             last winner.
+        max_trainings: how many rates `learning_rate: auto` trains at most. If unset, 5 for a training of up to 32
+            optimizer steps, and 2 for a longer one.
     """
 
     every_steps: int | None = Field(default=None, gt=0)
@@ -85,6 +87,7 @@ class ChoiceOptions(Options):
         0.3,
     )
     first_rate: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
+    max_trainings: Annotated[int | None, Earlier(absent=5)] = Field(default=None, gt=0)
 
     @model_validator(mode="after")
     def _fits(self) -> ChoiceOptions:
@@ -129,7 +132,7 @@ class TrainOptions(Options):
         num_epochs: passes over the training data.
         batch_size: prompts per optimizer step, over all workers. A prompt counts once, however many responses and
             pairs it has.
-        learning_rate: the peak learning rate, reached at the end of the warmup. "auto" tries up to five rates on the
+        learning_rate: the peak learning rate, reached at the end of the warmup. "auto" tries a few rates on the
             same samples and keeps the best model (see `choose`), and a list tries those rates. If unset, 1e-5, or
             1e-4 with an adapter.
         lr_scheduler: the schedule after the warmup: linear or cosine decay to 0, or constant.

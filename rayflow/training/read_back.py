@@ -23,7 +23,7 @@ import torch
 
 from rayflow.errors import ModelError
 from rayflow.models.chat.multi_turn import as_read
-from rayflow.models.loading import load_classifier, load_model
+from rayflow.models.loading import load_classifier, load_model, load_new_ranker
 from rayflow.models.resolve import folder_tensors, load_tokenizer
 from rayflow.runtime.hardware import free_gpu_memory
 from rayflow.runtime.main_memory import allocatable_bytes, release_freed_memory
@@ -31,7 +31,7 @@ from rayflow.training.adapters import is_adapted
 from rayflow.training.memory import model_size
 from rayflow.training.pack import Batch, Branches, pack
 from rayflow.training.saved_weights import some_tensors, weight_problems
-from rayflow.training.scorers import RewardScorer
+from rayflow.training.scorers import RankerScorer, RewardScorer
 
 if TYPE_CHECKING:
     from rayflow.storage.paths import Place
@@ -173,6 +173,8 @@ class ReadBack:
             return weight_problems(directory)
         if isinstance(self._scorer, RewardScorer):
             loaded: Any = load_classifier(str(directory), expected.precision)[0]
+        elif isinstance(self._scorer, RankerScorer):
+            loaded = load_new_ranker(str(directory), expected.precision)
         else:
             loaded = load_model(str(directory), expected.precision)
         expected.probe.report_progress()

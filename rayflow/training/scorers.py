@@ -18,7 +18,7 @@ from torch import nn
 
 from rayflow.core.seeds import derive
 from rayflow.errors import ModelError
-from rayflow.models.chat.template import PAIR_ENCODING, POLICY_ENCODING
+from rayflow.models.chat.template import PAIR_ENCODING, POLICY_ENCODING, RANKER_ENCODING
 from rayflow.models.device_map import disable_cudnn_attention
 from rayflow.models.loading import (
     Precision,
@@ -27,7 +27,10 @@ from rayflow.models.loading import (
     is_encoder,
     load_classifier,
     load_model,
+    load_new_ranker,
+    ranker_form,
 )
+from rayflow.models.rankers import encoder_log_odds, first_logits
 from rayflow.models.resolve import load_tokenizer, read_config
 from rayflow.training.adapters import add_adapter, check_start, is_adapted
 from rayflow.training.heads import chunked_logprobs, head_logits, token_logprobs
@@ -166,6 +169,24 @@ class EncoderScorer(RewardScorer):
         return load_tokenizer(source)
 
 
+class RankerScorer(ResponseScorer):
+    """A ranker with an encoder. A group's prompt is the comparison, and its response is the label."""
+
+    def __init__(self, model: Any) -> None:
+        super().__init__(model)
+        self._form, self._tokenizer = ranker_form(model.config), load_tokenizer(model.name_or_path)
+
+    def forward(self, batch: Batch) -> torch.Tensor:
+        """The log-probability of each padded row's label: [m] float32."""
+        assert batch.attention_mask is not None
+        # The shifted mask hides each row's last token, which is the label.
+        ids, mask = batch.input_ids[:, :-1], batch.attention_mask[:, 1:]
+        if self._form == "seq2seq":
+            return token_logprobs(first_logits(self.model, ids, mask), batch.targets)
+        odds = encoder_log_odds(self.model, self._tokenizer, ids, mask)
+        return nn.functional.logsigmoid(torch.where(batch.targets == 0, odds, -odds))
+
+
 def load_encoder(model: str, precision: Precision, seed: int) -> nn.Module:
     """An encoder with one label, on the CPU. A missing head is initialized alike on every worker."""
     with torch.random.fork_rng(devices=[]):
@@ -245,8 +266,14 @@ def build_scorer(job: TrainJob) -> ResponseScorer | RewardScorer:
         scorer = EncoderScorer(load_encoder(job.model_path, options.precision, job.seed))
     elif job.objective == "reward":
         scorer = RewardScorer(load_reward_model(job.model_path, options.precision, job.seed))
+    elif job.objective == "ranker" and ranker_form(read_config(job.model_path)) != "causal":
+        with torch.random.fork_rng(devices=[]):
+            torch.default_generator.manual_seed(derive(job.seed, "reward head"))
+            scorer = RankerScorer(load_new_ranker(job.model_path, options.precision))
     else:
         scorer = ResponseScorer(_policy(job))
+    if job.objective == "ranker":
+        setattr(scorer.model.config, *RANKER_ENCODING)
     scorer.train()
     disable_dropout(scorer.model)
     if options.gradient_checkpointing:

@@ -158,7 +158,7 @@ def test_a_scored_prompt_is_read_once_per_order(tiny_model, monkeypatch):
 
     monkeypatch.setattr(built._model, "forward", counted)
     built.score(PLAIN, [f"{text} {i}" for i, text in enumerate(RESPONSES)])
-    context = len(built._tokenizer(f"[CONTEXT] {PLAIN.text}")["input_ids"])
+    context = len(built._prompt.tokenizer(f"[CONTEXT] {PLAIN.text}")["input_ids"])
     assert [rows for rows, _ in widths] == [1, 5, 1, 5]
     assert all(width >= context for rows, width in widths if rows == 1)
 

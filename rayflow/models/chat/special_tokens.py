@@ -24,6 +24,11 @@ def as_text(tokenizer: Any, text: str) -> str:
     return text if pattern is None else pattern.sub(lambda found: found[0][0] + _MARK + found[0][1:], text)
 
 
+def spaced(tokenizer: Any, text: str) -> str:
+    """`as_text` with a space for each mark, for tokenizers such as T5's, which cannot continue a text exactly."""
+    return as_text(tokenizer, text).replace(_MARK, " ")
+
+
 def has_special(tokenizer: Any, text: str) -> bool:
     """Whether the tokenizer would find a special token in a text."""
     pattern = _special(tokenizer)

@@ -51,6 +51,8 @@ POLICY_ENCODING = ("rayflow_encoding", "policy")
 then `response_token_ids`, and is judged at the last of them."""
 PAIR_ENCODING = ("rayflow_encoding", "pair")
 """The same entry of an encoder, which reads prompt and response as a pair of texts."""
+RANKER_ENCODING = ("rayflow_encoding", "ranker")
+"""The same entry of a pairwise ranker, which reads the input of `ranker_prompt`."""
 
 
 def _listed(value: Any) -> Any:

@@ -18,7 +18,7 @@ from rayflow.config import PromptSource, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.formatting import count
 from rayflow.core.options import build
-from rayflow.core.rows import SOURCE_COLUMN, Example, GivenPrompt, Prompt
+from rayflow.core.rows import SOURCE_COLUMN, Example, Failure, GivenPrompt, Prompt
 from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError, RewardError
 from rayflow.models.chat.episode import episodes_of
 from rayflow.models.chat.multi_turn import SeveralTurns, as_read
@@ -39,7 +39,7 @@ from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.drift import BundledPromptStage
 from rayflow.pipeline.stages.encode import GivenStage
 from rayflow.pipeline.stages.prompts import PromptStage, no_prompts
-from rayflow.pipeline.stages.reward_model import pair_encoder
+from rayflow.pipeline.stages.reward_model import RankerEncodeStage, pair_encoder
 from rayflow.rewards.base import reward_needs
 from rayflow.rewards.classifier.input_encoder import InputEncoder
 from rayflow.sources.columns.canonical import ABOUT, FOR_REWARDS, REPEATED, UNREAD
@@ -73,6 +73,7 @@ class Looked:
         stale: the stage that an earlier version has stored without columns that a reward reads; else "".
         notes: what the dry run says about the rewards' use of its columns.
         doubts: warnings about the method's use of the training data.
+        ranker: the stage that encodes its pairs, where a ranker is trained.
     """
 
     source: PromptSource
@@ -84,6 +85,7 @@ class Looked:
     stale: str = ""
     notes: tuple[str, ...] = ()
     doubts: tuple[str, ...] = ()
+    ranker: RankerEncodeStage | None = None
 
     def warnings(self) -> list[str]:
         """What may have been meant otherwise, beginning with the source's name."""
@@ -134,6 +136,8 @@ def look_at(plan: Plan) -> list[Looked]:
         seen = surveyed(stage)
         rewards = _reward_stages(plan, stage)
         looked = Looked(stage.source, seen, resolve_model(plan.config.model), plan.config.chat)
+        if isinstance(encode := plan.stages.get("encode"), RankerEncodeStage):
+            looked = replace(looked, ranker=encode)
         if stage.source.mix or seen.unread or seen.taken_as(FOR_REWARDS):
             looked = replace(looked, rewarded=_rewarded(rewards), has_reward=bool(rewards))
         if is_stored:
@@ -263,8 +267,24 @@ def print_data(looked: Sequence[Looked], console: Console) -> None:
         console.print(each.source.name, style="bold", markup=False, soft_wrap=True)
         print_survey(each.survey, console)
         _say(each.notes, console)
-        print_samples(each.survey.samples, each.model, each.chat, console)
-        _say(unreadable(each), console)
+        if each.ranker is not None:
+            _print_comparisons(each.ranker, each.survey, console)
+        else:
+            print_samples(each.survey.samples, each.model, each.chat, console)
+            _say(unreadable(each), console)
+
+
+def _print_comparisons(stage: RankerEncodeStage, seen: Survey, console: Console) -> None:
+    """A pair as a ranker reads it, and how many of the first rows are too long."""
+    stage = replace(stage)  # the plan's own stage travels to the workers without a tokenizer
+    stage.setup()
+    rows = [stage.comparisons(row) for row in seen.first if isinstance(row, Example) and row.pairs]
+    if first := next((row for row in rows if not isinstance(row, Failure)), None):
+        text = load_tokenizer(stage.model).decode(first.comparison_token_ids[0])
+        console.print(f"  1  input     {_shown(text)}", markup=False, soft_wrap=True)
+    if reasons := [row.detail for row in rows if isinstance(row, Failure)]:
+        told = f"{stage.model} cannot read {len(reasons)} of the first {count(len(rows), 'usable row')}"
+        _say([f"{told}: {reasons[0]}"], console)
 
 
 def unreadable(looked: Looked) -> list[str]:

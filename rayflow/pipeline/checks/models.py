@@ -161,6 +161,13 @@ def _check_reward_models(reward: Any) -> None:
             check_quantization(model, for_training=False)
 
 
+def ranker_warnings(reward: Any) -> list[str]:
+    """The warnings of every ranker in a reward."""
+    if isinstance(reward, RankerReward) and (settings := _settings_of(reward.models[0])) is not None:
+        return reward.warnings(settings)
+    return [each for member in reward_needs(reward).members for each in ranker_warnings(member)]
+
+
 def check_template(plan: Plan, found: Survey) -> None:
     """Refuse chat prompts for a sampler that has no template to write them with, and settings that do nothing there.
 

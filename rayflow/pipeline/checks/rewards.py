@@ -16,7 +16,7 @@ from rayflow.core.rows import Example, Prompt
 from rayflow.errors import ArtifactError, ConfigError, DataError, RayflowError, RewardError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.checks.data import LOG_ROWS, Looked, surveyed
-from rayflow.pipeline.checks.models import checked_reward
+from rayflow.pipeline.checks.models import checked_reward, ranker_warnings
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
@@ -87,8 +87,9 @@ def check_rewards(
     result = list(looked)
     for options in rewards:
         with checked_reward(build("reward", options)) as reward:
-            for stage in _sources(plan, options, redo):
+            for index, stage in enumerate(_sources(plan, options, redo)):
                 warnings, notes = _check_source(plan, stage, reward, stage.name in redo)
+                warnings += [] if index else ranker_warnings(reward)
                 if warnings or (notes and any(each.source == stage.source for each in result)):
                     _add_warnings(result, plan, stage, warnings, notes)
     return result

@@ -30,7 +30,13 @@ from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.train import TrainStage
 from rayflow.storage.files import read_json
 from rayflow.training.adapters import add_adapter, is_adapted
-from rayflow.training.options import AdapterOptions
+from rayflow.training.options import AdapterOptions, Objective
+
+_TRAINED_AS: dict[Objective, Role] = {
+    "policy": "language_model",
+    "reward": "new_classifier",
+    "ranker": "new_ranker",
+}
 
 
 class _Use(NamedTuple):
@@ -68,7 +74,7 @@ def _uses(stage: Stage) -> Iterator[_Use]:
         yield from (_Use(resolve_model(model), "language_model", True) for model in stage.models)
     elif isinstance(stage, TrainStage):
         adapter = stage.options.adapter
-        role: Role = "new_classifier" if stage.objective == "reward" else "language_model"
+        role = _TRAINED_AS[stage.objective]
         yield _Use(resolve_model(stage.model), role, True, adapter.model_dump_json() if adapter else None)
     elif not isinstance(stage, EncodeStage) and (resources := stage.resources()) is not None:
         for model in map(resolve_model, resources.models):

@@ -95,7 +95,7 @@ def _ranker(config: RewardConfig) -> tuple[Stage, Stage]:
     """One group per pair: both responses are in the text, and the response is a letter."""
     model = resolve_model(config.model)
     encode = RankerEncodeStage(name="encode", inputs=("prompts",), model=model, pool=config.compute.encode)
-    return encode, RankerTrainStage(**_training(config, model))
+    return encode, RankerTrainStage(**_training(config, model), objective="ranker")
 
 
 def _training(config: RewardConfig, model: str) -> dict[str, object]:

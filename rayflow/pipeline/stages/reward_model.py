@@ -31,7 +31,7 @@ from rayflow.core.stats import logit
 from rayflow.errors import DataError, ModelError, RewardError
 from rayflow.evaluation.reward_quality import JudgedPairs, reward_quality
 from rayflow.losses.base import Needs
-from rayflow.models.chat.ranker_prompt import comparison_token_ids, letter_ids
+from rayflow.models.chat.ranker_prompt import RankerPrompt
 from rayflow.models.chat.reasoning import answer_in
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, fit
 from rayflow.models.loading import is_encoder
@@ -267,20 +267,24 @@ class RankerEncodeStage(ShardStage):
 
     def setup(self) -> None:
         """Load the tokenizer, and look up how long a text may be."""
-        self._tokenizer = load_tokenizer(self.model)
-        self._letters = letter_ids(self._tokenizer)
+        config, tokenizer = read_config(self.model), load_tokenizer(self.model)
+        self._prompt = RankerPrompt(config, tokenizer)
+        self._letters = self._prompt.labels
         self._context = context_length(self.model)
+        if self._prompt.form != "causal":
+            self._context = checked_max_length(self.model, config, tokenizer, None)
 
     async def process(self, rows: Sequence[Example]) -> Sequence[Comparisons | Failure]:
         """Row by row; one with a text that does not fit the model is a failure, and nothing is cut."""
-        return [self._one(row) for row in rows]
+        return [self.comparisons(row) for row in rows]
 
-    def _one(self, row: Example) -> Comparisons | Failure:
+    def comparisons(self, row: Example) -> Comparisons | Failure:
+        """The inputs of one row's pairs."""
         texts = []
         for chosen, rejected in row.pairs:
             for first, second in ((chosen, rejected), (rejected, chosen)):
                 shown = row.responses[first], row.responses[second]
-                texts.append(comparison_token_ids(self._tokenizer, row.text, *shown))
+                texts.append(self._prompt.token_ids(row, *shown))
         fitting = fit(max(texts, key=len), [self._letters[:1]], self._context)
         if not fitting:
             return failure_of(row.prompt_id, "comparison longer than the context", fitting.detail)
@@ -297,7 +301,7 @@ class RankerEncodeStage(ShardStage):
 
 
 class RankerTrainStage(TrainStage):
-    """Trains a language model to continue each text with its letter: a group is a text with a one-token response.
+    """Trains a model to name the better response: a group is a text, with its label as a one-token response.
 
     Each epoch shows each pair in an order drawn anew, so that no ranker learns to prefer a place.
 

@@ -21,7 +21,7 @@ from rayflow.core.rows import EncodedTarget, Endings, Row, Scores, StartResponse
 from rayflow.core.schema import view
 from rayflow.errors import DataError, StageError
 from rayflow.losses.base import Needs, needs
-from rayflow.models.loading import is_encoder
+from rayflow.models.loading import ranker_form
 from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import read_config
 from rayflow.pipeline.checks.models import check_training, check_whole
@@ -211,7 +211,7 @@ class TrainStage(WholeStage):
         if self.options.share_prompt != "auto":
             return None
         config = read_config(self.model)
-        return None if is_encoder(config) else why_not_shared(config)
+        return why_not_shared(config) if ranker_form(config) == "causal" else None
 
 
 @dataclass(frozen=True, kw_only=True)
