@@ -13,8 +13,8 @@ from rayflow.core.verdict_rules import Rule
 from rayflow.losses.base import needs
 from rayflow.training.options import TrainOptions
 
-MAX_TRAININGS = 5
-"""With `learning_rate: auto`."""
+SHORT_STEPS = 32
+"""Optimizer steps up to which `auto` affords five trainings. Longer ones would cost more than their samples."""
 NEGLIGIBLE_DRIFT = 0.002
 """Nats per token. Below this, a higher rate is worth trying whatever the validation prompts show."""
 DIVERGED = "diverged"
@@ -79,10 +79,11 @@ def first_rate(options: TrainOptions, num_parameters: float, num_steps: int) -> 
     return float(f"{rate * (10 if options.adapter else 1):.0e}")
 
 
-def planned_models(options: TrainOptions) -> tuple[int, int]:
+def planned_models(options: TrainOptions, num_steps: int) -> tuple[int, int]:
     """The most trainings of a search, and the averages of its winner."""
     assert options.choose is not None
-    return len(options.rates) or MAX_TRAININGS, len(options.choose.scales)
+    auto = options.choose.max_trainings or (5 if num_steps <= SHORT_STEPS else 2)
+    return len(options.rates) or auto, len(options.choose.scales)
 
 
 def winner(candidates: Sequence[Candidate]) -> Candidate:
@@ -105,7 +106,9 @@ def _best_trained(candidates: Sequence[Candidate]) -> Candidate | None:
     return max(eligible, key=lambda each: (each.win_rate, -(each.drift or 0)), default=None)
 
 
-def next_point(candidates: Sequence[Candidate], options: TrainOptions, guess: float) -> Point | None:
+def next_point(
+    candidates: Sequence[Candidate], options: TrainOptions, guess: float, num_steps: int
+) -> Point | None:
     """The next model to measure, after the starting model and these others; None ends the search."""
     last, best = candidates[-1], winner(candidates)
     # An average is tried where it may bring a model within the limits, and at last for the winner.
@@ -117,7 +120,8 @@ def next_point(candidates: Sequence[Candidate], options: TrainOptions, guess: fl
     elif unmeasured(candidates) and (last.drift or 0) >= NEGLIGIBLE_DRIFT:
         rate = None  # the model has moved, and the reward does not show it
     else:
-        rate = _next_rate(trained, _best_trained(candidates)) if trained else guess
+        max_trainings, _ = planned_models(options, num_steps)
+        rate = _next_rate(trained, _best_trained(candidates), max_trainings) if trained else guess
     if rate is not None:
         return rate, 1.0
     return (
@@ -140,7 +144,7 @@ def _average(candidate: Candidate, candidates: Sequence[Candidate], options: Tra
     return None
 
 
-def _next_rate(trained: dict[float, Candidate], best: Candidate | None) -> float | None:
+def _next_rate(trained: dict[float, Candidate], best: Candidate | None, max_trainings: int) -> float | None:
     """Twice the highest rate or half the lowest, while the best candidate is at that edge."""
     low, high = min(trained), max(trained)
 
@@ -148,12 +152,14 @@ def _next_rate(trained: dict[float, Candidate], best: Candidate | None) -> float
         drift = trained[rate].drift
         return not trained[rate].broken and drift is not None and drift < NEGLIGIBLE_DRIFT
 
-    if len(trained) >= MAX_TRAININGS:
+    if len(trained) >= max_trainings:
         return None
     # No model has beaten a constant answer yet, and the highest rate does no harm: it needs more training, not less.
     harm = trained[high].broken or Rule.LOSS in trained[high].reasons
     if not harm and all(Rule.CONSTANT in each.reasons for each in trained.values()):
         return 2 * high
+    if max_trainings == 2 and harm and not is_negligible(low):
+        return low / 2  # there is no training to spare for the other direction
     if best is not None and not trained[high].broken and (best.learning_rate == high or is_negligible(high)):
         return 2 * high
     # A higher rate may have beaten the first one by chance, which must not hide the rates below it.

@@ -1,6 +1,6 @@
 """rayflow's losses beside online RL: accuracy on held-out prompts, drift, seconds and generated tokens.
 
-Three rounds of each loss and TRL's GRPOTrainer train the same model on the same prompts and reward. Each side doubles
+Rounds of each loss and TRL's GRPOTrainer train the same model on the same prompts and reward. Each side doubles
 or halves its learning rate with the first seed, until the best on the validation prompts is not at the edge. That
 rate is repeated with the other seeds, and reported on the test prompts.
 """
@@ -42,6 +42,8 @@ SIDES: dict[str, tuple[float, list[str]]] = {
     "oapl": (2e-5, ["train.loss=jobs.studies.online.plugins:Oapl"]),
     "grpo": (4e-5, []),
     "topr-close": (4e-5, _CLOSE),
+    "topr-6": (4e-5, ["rounds={num: 6, prompts_per_round: 16}", "train.batch_size=2"]),
+    "topr-12": (4e-5, ["rounds={num: 12, prompts_per_round: 8}", "train.batch_size=2"]),
 }
 Trial = dict[str, Any]
 
@@ -53,6 +55,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--sides", nargs="+", choices=SIDES, default=list(SIDES))
     parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2, 3], help="the first is the search's")
+    parser.add_argument("--learning-rate", type=float, help="in place of the search")
     parser.add_argument("--grpo-steps", type=int, default=48, help="of two prompts with eight responses each")
     parser.add_argument("--set", action="append", default=[], metavar="a.b=value", help="such as model=...")
 
@@ -110,9 +113,11 @@ class Study:
     def side(self, side: str) -> dict[str, Any]:
         """The search, and every seed at its best rate."""
         seeds, trials = self.arguments.seeds, dict[float, Trial]()
-        rate: float | None = SIDES[side][0]
+        rate: float | None = self.arguments.learning_rate or SIDES[side][0]
         while rate:
             trials[rate] = self.trial(side, rate, seeds[0])
+            if self.arguments.learning_rate:
+                break
             # GRPO also goes on beyond the limit, to show what the limit costs it.
             beyond = next_rate(trials, float("inf")) if side == "grpo" else None
             rate = next_rate(trials, MAX_DRIFT) or beyond
@@ -152,7 +157,9 @@ class Study:
         found = {"learning_rate": rate, "seed": seed, "seconds": round(time.monotonic() - begin)}
         if side == "grpo":
             return found | {"model": "model", "tokens": int((directory / "tokens.txt").read_text())}
-        models = sorted(directory.glob("**/*-train/model"))
+        models = sorted(
+            directory.glob("**/*-train/model"), key=lambda each: int(each.parts[-3].removeprefix("round-"))
+        )
         sampled = (rayflow.open(each.parents[1]).candidates(["num_tokens"]) for each in models)
         tokens = sum(sum(each["num_tokens"].to_pylist()) for each in sampled)
         for shard in directory.glob("round-1/*-stay-sample-start/**/*.parquet"):  # later rounds share these

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
-_COLORS = ("#d9620f", "#1b8a5a", "#2a6fbb", "#9c4dcc", "#c2185b", "#8a9a1b", "#555555")
+_COLORS = ("#d9620f", "#1b8a5a", "#2a6fbb", "#9c4dcc", "#c2185b", "#8a9a1b", "#555555", "#00838f")
 _WIDTH, _HEIGHT, _TOP, _LEFT = 480, 260, 40, 50
 _DRIFTS = (0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1)
 _MAX_ACCURACY = 0.8

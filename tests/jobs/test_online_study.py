@@ -79,5 +79,5 @@ def test_the_search_goes_on_while_the_best_eligible_rate_is_at_an_edge(measured,
 @pytest.mark.parametrize("side", online.SIDES)
 def test_every_side_has_a_valid_configuration(side):
     config = load_config(online.CONFIG, online.SIDES[side][1])
-    assert config.rounds.num == 3
+    assert config.rounds.num * config.rounds.prompts_per_round in (96, 126)
     assert config.select.shortfall == "resample"

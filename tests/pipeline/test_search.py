@@ -274,7 +274,7 @@ def test_the_dry_run_gives_the_cost_of_the_search(tmp_path, tiny_model) -> None:
     )
     job.run(config, Console(file=output, width=200), dry_run=True)
     assert (
-        "2 to 5 trainings, beginning near 9e-04, on the same samples and scores. Each model or average generates 16 "
+        "up to 5 trainings, beginning near 9e-04, on the same samples and scores. Each model or average generates 16 "
         "responses to 4 prompts set aside from training, and each training reads up to 40 responses. Sampling "
         "generates 320, once."
     ) in output.getvalue()

@@ -15,10 +15,12 @@ from rayflow.training.search import DIVERGED, Candidate, first_rate, next_point,
 START = Candidate(learning_rate=None, scale=0.0, win_rate=0.5, drift=0.0)
 
 
-def searched(peak: float, limit_at: float = 1.0, gain: float = 0.3, **options) -> list[Candidate]:
+def searched(
+    peak: float, limit_at: float = 1.0, gain: float = 0.3, num_steps=16, **options
+) -> list[Candidate]:
     """The gain is highest where rate x scale is `peak`, and the drift reaches its limit at `limit_at`."""
     settings, candidates = TrainOptions.model_validate({"learning_rate": "auto"} | options), [START]
-    while point := next_point(candidates, settings, 1e-5):
+    while point := next_point(candidates, settings, 1e-5, num_steps):
         size = point[0] * point[1]
         drift = 0.05 * (size / limit_at) ** 2 if limit_at < 1 else 0.01
         candidates.append(
@@ -50,6 +52,24 @@ def test_auto_continues_while_the_best_rate_is_at_the_edge_for_five_trainings(pe
     assert names(searched(peak)) == tried
 
 
+@pytest.mark.parametrize(
+    ("settings", "rates"),
+    [
+        ({}, {1e-5, 2e-5}),
+        ({"limit_at": 6e-6}, {1e-5, 5e-6}),
+        ({"choose": {"max_trainings": 3}}, {1e-5, 2e-5, 4e-5}),
+        ({"learning_rate": [1e-6, 2e-6, 3e-6]}, {1e-6, 2e-6, 3e-6}),
+    ],
+)
+def test_auto_trains_a_long_training_twice(settings, rates) -> None:
+    assert {each.learning_rate for each in searched(1e-3, num_steps=33, **settings)[1:]} == rates
+
+
+def test_after_a_clear_loss_the_second_and_last_training_has_the_lower_rate() -> None:
+    lost = Candidate(learning_rate=1e-5, win_rate=0.3, drift=0.01, reasons={Rule.LOSS: "It lost."})
+    assert next_point([START, lost], TrainOptions(learning_rate="auto"), 1e-5, 33) == (5e-6, 1.0)
+
+
 def test_a_model_beyond_a_limit_is_averaged_at_the_scales_that_could_fit() -> None:
     candidates = searched(1e-3, limit_at=2.2e-5)
     assert names(candidates)[:4] == ["1e-05", "2e-05", "4e-05", "4e-05 x 0.5"]
@@ -71,14 +91,14 @@ def test_a_lower_rate_is_tried_unless_a_higher_one_is_clearly_better(high, then)
     tried = [
         Candidate(learning_rate=rate, win_rate=wins, high=high, drift=0.01) for rate, wins in rates.items()
     ]
-    assert next_point([START, *tried], TrainOptions(learning_rate="auto"), 1e-5) == then
+    assert next_point([START, *tried], TrainOptions(learning_rate="auto"), 1e-5, 16) == then
 
 
 def test_where_the_reward_is_blind_the_search_ends_and_keeps_a_trained_model() -> None:
     auto = TrainOptions(learning_rate="auto")
     flat = Candidate(learning_rate=1e-5, win_rate=0.5, drift=0.03, reasons={Rule.FLAT: "All are 0."})
-    assert next_point([START, flat], auto, 1e-5) is None and winner([START, flat]) is flat
-    assert next_point([START, replace(flat, drift=1e-4)], auto, 1e-5) == (2e-5, 1.0)
+    assert next_point([START, flat], auto, 1e-5, 16) is None and winner([START, flat]) is flat
+    assert next_point([START, replace(flat, drift=1e-4)], auto, 1e-5, 16) == (2e-5, 1.0)
     assert winner([START, flat, Candidate(learning_rate=2e-5, win_rate=0.4)]) is START
 
 
@@ -90,7 +110,7 @@ def test_a_candidate_that_wins_often_with_a_lower_mean_is_not_chosen() -> None:
 
 def test_after_a_divergence_the_rate_is_lowered_and_nothing_is_averaged() -> None:
     diverged = Candidate(learning_rate=1e-5, broken={DIVERGED: "not finite"})
-    assert next_point([START, diverged], TrainOptions(learning_rate="auto"), 1e-5) == (5e-6, 1.0)
+    assert next_point([START, diverged], TrainOptions(learning_rate="auto"), 1e-5, 16) == (5e-6, 1.0)
 
 
 @pytest.mark.parametrize(

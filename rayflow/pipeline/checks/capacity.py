@@ -76,7 +76,7 @@ from rayflow.training.memory import (
 )
 from rayflow.training.options import TrainOptions
 from rayflow.training.pass_sizes import PassSizes
-from rayflow.training.search import MAX_TRAININGS, first_rate, planned_models, rate_text
+from rayflow.training.search import first_rate, planned_models, rate_text
 
 _BYTES_PER_TOKEN = 6
 """On disk, of a sampled token: its id and its text, compressed."""
@@ -207,7 +207,10 @@ def needs(plan: Plan, only: Collection[str] | None = None, redo: Collection[str]
 def _of_measuring(plan: Plan, search: SearchStage) -> Iterator[Need]:
     """The stages on GPUs that measure a search's models, with the hours of all of them."""
     steps = search.inner_steps
-    inner, models = plan.inner(steps, plan.config.root), sum(planned_models(search.options))
+    inner, models = (
+        plan.inner(steps, plan.config.root),
+        sum(planned_models(search.options, _search_steps(plan))),
+    )
     for step in steps:
         stream = IN_SEARCH + step[0].name if plan.config.compute.runner == "ray" else ""
         for stage in step:
@@ -396,7 +399,7 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
     # A search holds the winner so far, the model that it came from, and the next model with its average.
     trainings, saved = 1, saved_bytes(size, options)
     if options.searches:  # where the starting model wins, it is copied whole
-        trainings, saved = planned_models(options)[0], max(4 * saved, size.stored)
+        trainings, saved = planned_models(options, _search_steps(plan))[0], max(4 * saved, size.stored)
     nodes = config.compute.nodes or _ASKED.get(_address(config.compute) or "", ())
     return Need(
         stage=stage.name,
@@ -525,17 +528,24 @@ def rows_after_set_aside(plan: Plan, stage: Stage, source_rows: int) -> int:
     return num_set_aside(source_rows) if is_set_aside else source_rows
 
 
+def _search_steps(plan: Plan) -> int:
+    """The optimizer steps of each training of a search; 0 without one, or where the rows are not known."""
+    search = plan.stages.get("train")
+    if not isinstance(search, SearchStage) or not (rows := _num_rows(plan, search)):
+        return 0
+    rows -= num_set_aside(rows) if search.set_aside else 0
+    return math.ceil(rows / search.options.batch_size) * search.options.num_epochs
+
+
 def describe_search(plan: Plan) -> str:
     """The dry run's line on what a search adds to one training; "" without one."""
     config, train = plan.config, plan.stages.get("train")
     if train is None or not isinstance(config, RunConfig) or not config.train.searches:
         return ""
     options, rows, size = config.train, _num_rows(plan, train), model_size(config.model)
-    trainings = (
-        f"{count(len(options.rates), 'training')}" if options.rates else f"2 to {MAX_TRAININGS} trainings"
-    )
+    steps = _search_steps(plan)
+    trainings = ("" if options.rates else "up to ") + count(planned_models(options, steps)[0], "training")
     if not options.rates and rows and size:
-        steps = math.ceil(rows / options.batch_size) * options.num_epochs
         trainings += f", beginning near {rate_text(first_rate(options, size.parameters, steps))}"
     line = f"Learning rate search: {trainings}, on the same samples and scores."
     validating = _num_rows(plan, plan.stages["valid-sample-sft"])
@@ -687,7 +697,9 @@ def _print_table(plan: Plan, found: list[Need], console: Console) -> None:
             f"{' and '.join(kinds)}."
         )
         if plan.config.compute.nodes and plan.config.compute.runner == "ray":
-            held = held_gpu_hours(plan, {need.stage: need.clock_hours or 0 for need in found})
+            held = held_gpu_hours(
+                plan, {need.stage: need.clock_hours or 0 for need in found}, _search_steps(plan)
+            )
             told += f" With startup and idle time, nodes are held for {_rounded(held)} GPU hours."
         console.print(told, soft_wrap=True, highlight=False)
     samplers = [need for need in found if need.sampler]

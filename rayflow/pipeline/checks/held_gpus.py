@@ -30,10 +30,10 @@ class _Turn:
     hours: float
 
 
-def held_gpu_hours(plan: Plan, clock_hours: Mapping[str, float]) -> float:
-    """Of all stages in `clock_hours`. A node group counts whole while any of its GPUs has a worker."""
+def held_gpu_hours(plan: Plan, clock_hours: Mapping[str, float], num_steps: int) -> float:
+    """Of the stages in `clock_hours`, with trainings of `num_steps`. A node group counts whole while in use."""
     compute = plan.config.compute
-    turns = list(_turns(plan, clock_hours))
+    turns = list(_turns(plan, clock_hours, num_steps))
     held = 0.0
     for group in compute.nodes:
         now = released = 0.0
@@ -46,7 +46,7 @@ def held_gpu_hours(plan: Plan, clock_hours: Mapping[str, float]) -> float:
     return held
 
 
-def _turns(plan: Plan, clock_hours: Mapping[str, float]) -> Iterator[_Turn]:
+def _turns(plan: Plan, clock_hours: Mapping[str, float], num_steps: int) -> Iterator[_Turn]:
     done = set(plan.stages) - set(clock_hours)
     for place, step in enumerate(plan.steps):
         todo = [stage for stage in step if stage.name not in done]
@@ -56,20 +56,22 @@ def _turns(plan: Plan, clock_hours: Mapping[str, float]) -> Iterator[_Turn]:
         streams = [todo, *(stages for stages, _ in guests)]
         done.update(stage.name for stream in streams for stage in stream)
         if isinstance(todo[0], SearchStage):
-            yield from _search_turns(plan, todo[0], clock_hours)
+            yield from _search_turns(plan, todo[0], clock_hours, num_steps)
         else:
             hours = sum(max(clock_hours[stage.name] for stage in stream) for stream in streams)
             yield _turn(plan, todo, hours)
 
 
-def _search_turns(plan: Plan, search: SearchStage, clock_hours: Mapping[str, float]) -> list[_Turn]:
-    trainings, averages = planned_models(search.options)
+def _search_turns(
+    plan: Plan, search: SearchStage, clock_hours: Mapping[str, float], num_steps: int
+) -> list[_Turn]:
+    trainings, averages = planned_models(search.options, num_steps)
     per_model = {
         name.removeprefix(IN_SEARCH): hours / (trainings + averages)
         for name, hours in clock_hours.items()
         if name.startswith(IN_SEARCH)
     }
-    measuring = list(_turns(plan.inner(search.inner_steps, plan.config.root), per_model))
+    measuring = list(_turns(plan.inner(search.inner_steps, plan.config.root), per_model, num_steps))
     training = _turn(plan, [search], clock_hours[search.name] / trainings)
     size = None if search.options.adapter else model_size(search.model)
     average = _Turn(set(), size.parameters * _AVERAGE_SECONDS / 3600 if size else 0.0)

@@ -95,7 +95,7 @@ class SearchStage(TrainStage):
         while True:
             if not candidates:
                 candidates.append(self._start(context))
-            elif point := next_point(candidates, options, guess):
+            elif point := next_point(candidates, options, guess, num_steps):
                 self._delete_losers(folder, candidates, winner(candidates), point[0])
                 rate, scale = point
                 if scale < 1 and (reason := self._why_not_averaged(folder, rate)):
