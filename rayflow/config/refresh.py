@@ -99,7 +99,8 @@ class PromoteOptions(Options):
         max_guard_rise: the maximum rise in the fraction of held-out responses that fail a guard of the reward. "auto"
             follows the run's limit.
         max_length_change: the maximum relative change of the held-out responses' mean length.
-        check_collapse: hold back a model that breaks one of the run's limits on length, faults and phrases.
+        check_collapse: hold back a model that breaks one of the run's limits on length, faults and phrases. With
+            `min_win_rate` below 0.5, false also lifts the limit on drift.
         start_from: training continues from the model in "service", or starts from the "base" `model` in every
             refresh.
         resample: the fraction of the table's rows that a refresh samples again, oldest first, among the rows of

@@ -120,7 +120,9 @@ def standing_objections(choice: dict[str, Any], options: PromoteOptions, limits_
         Rule.OPINION_LOSS: (False, "remove that reward from evaluate.rewards"),
         Rule.BENCHMARK_LOSS: (options.max_benchmark_drop != "auto", "set refresh.promote.max_benchmark_drop"),
     }
-    lifted = {"max_drift": False, "max_guard_rise": options.max_guard_rise != "auto"}
+    # Both keys together ask for neither a better model nor a check for damage.
+    allows_drift = options.min_win_rate < 0.5 and not options.check_collapse
+    lifted = {"max_drift": allows_drift, "max_guard_rise": options.max_guard_rise != "auto"}
     for name in choice["broken"]:
         overrides[name] = lifted.get(name, not options.check_collapse), f"relax {limits_key}.{name}"
     for name, text in _objections(choice).items():
