@@ -32,16 +32,14 @@ reward:
         guards: {max_copied: 0.5, max_repetition: 0.03, min_words: 6, penalty: 2}
     - {name: words, weight: -0.1, reward: {kind: function, function: "rayflow.rewards.length:num_words", in_process: true}}
 
-# Statistical rejection sampling. Accepted responses are all good, so only those with a clear reward gap are paired.
-select: {kind: rejection, beta: 0.7, num_accepted: 14}
-pair: {kind: gap, eta: 0.73}    # rewards that differ by about 1 or more
+# Statistical rejection sampling accepts 8 of the 64, which make 4 pairs. `auto` suits any reward scale.
+select: {kind: rejection, beta: auto, num_accepted: 8}
 reference: {source: sampler, precision: float32}
 
 train:
-  # DPO with an NLL term; gamma is TRL's beta. With a weight of 1, the model began to repeat itself or copy the prompt.
-  loss: {kind: weighted_sum, parts: [{loss: {kind: dpo, gamma: 0.3}}, {loss: chosen_likelihood, weight: 4}]}
+  loss: {kind: sft_dpo}     # SFT on the accepted responses, and DPO on their pairs
   batch_size: 2             # prompts per optimizer step
-  learning_rate: 3.0e-5     # `auto` would search, which takes several trainings
+  learning_rate: 7.0e-5     # near the first guess of `auto`, whose search takes several trainings
   precision: float32
   checkpoint_every_steps: 0
 

@@ -2,6 +2,7 @@
 
 reward      loss                select                          pair
 any         pairs               rejection                       first_round
+any         sft_dpo             rejection, beta auto            first_round, ties kept
 any         others              rejection                       none
 verifier    pairs               all                             right_wrong
 verifier    imitates            top_k of 4, min_reward 1        none
@@ -22,6 +23,7 @@ from rayflow.core.registry import resolve
 from rayflow.errors import ConfigError
 from rayflow.losses.base import needs
 from rayflow.losses.imitation import imitates_best
+from rayflow.losses.sft_dpo import SftDpo
 from rayflow.rewards.base import reward_needs
 from rayflow.training.options import TrainOptions
 
@@ -48,6 +50,10 @@ def default_method(data: dict[str, Any]) -> dict[str, Any]:
             select = _with_default("selection", select, {"kind": "top_k", "num_accepted": count})
         if _kind(pair) != "right_wrong" and not _kind(data.get("select")) and isinstance(select, dict | None):
             select = right_only | (select or {})
+    elif isinstance(loss, SftDpo):
+        select = _with_default("selection", select, {"kind": "rejection", "beta": "auto"})
+        # A judge's best ratings often tie, and those responses are still worth imitating.
+        pair = _with_default("pairing", pair, {"kind": "first_round", "ties": "random"})
     if _kind(pair) in ("right_wrong", "delta") or data.get("reward") is None:
         select = _with_default("selection", select, {"kind": "all"})
     return {

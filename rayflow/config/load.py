@@ -387,6 +387,8 @@ def _apply(data: dict[str, Any], key: str, value: Any, whole: bool) -> None:
     for name, inner in zip(parents, [*parents[1:], last], strict=False):
         place = _index(block, name, key) if isinstance(block, list) else _spelling(block, name)
         below = block[place] if isinstance(block, list) else block.get(place)
+        if (name, below) == ("beta", "auto"):
+            below = None
         if isinstance(below, str):  # `pair: tournament` is short for `pair: {kind: tournament}`
             below = {"name" if name.isdecimal() and "benchmarks" in parents[-2:] else "kind": below}
         if isinstance(below, list | tuple) and inner.isdecimal():

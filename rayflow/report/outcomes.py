@@ -143,7 +143,7 @@ def _settings(plan: Plan, task: str) -> dict[str, float]:
         return {}
     values = dict(stage.options_for(task))
     known = {name: values.get(name) for name in ("beta", "low", "high")}
-    return {name: value for name, value in known.items() if not isinstance(value, BetaTarget | None)}
+    return {name: value for name, value in known.items() if not isinstance(value, BetaTarget | str | None)}
 
 
 def totals(tasks: Sequence[TaskSelection]) -> dict[str, int] | None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import numpy as np
 from pydantic import Field, SerializeAsAny, ValidationError, WrapValidator, model_validator
@@ -41,12 +41,14 @@ class BetaTarget(Options):
     @model_validator(mode="after")
     def _says_one_thing(self) -> BetaTarget:
         if (self.ess is None) == (self.kl is None):
-            raise ValueError("give a number, or one of {ess: 24} and {kl: 0.5}")
+            raise ValueError("give a number, auto, or one of {ess: 24} and {kl: 0.5}")
         return self
 
 
 def _number_or_target(value: Any, number: Callable[[Any], float]) -> Any:
-    """Two forms of one setting, so that a mistake in one of them is not explained by the other."""
+    """Three forms of one setting, so that a mistake in one of them is not explained by another."""
+    if value == "auto":
+        return value
     if not isinstance(value, dict | BetaTarget):
         return number(value)
     try:
@@ -56,8 +58,8 @@ def _number_or_target(value: Any, number: Callable[[Any], float]) -> Any:
 
 
 if TYPE_CHECKING:
-    Beta = float | BetaTarget
-    PositiveBeta = float | BetaTarget
+    Beta = float | BetaTarget | Literal["auto"]
+    PositiveBeta = Beta
 else:
     Beta = Annotated[SerializeAsAny[Annotated[float, Field(ge=0)]], WrapValidator(_number_or_target)]
     PositiveBeta = Annotated[SerializeAsAny[Annotated[float, Field(gt=0)]], WrapValidator(_number_or_target)]
@@ -67,15 +69,31 @@ PositiveBetaByTask = Annotated[dict[str, Annotated[float, Field(gt=0)]], Earlier
 """Task names of a `by_task` reward with their own beta; the other tasks take `beta`."""
 
 
-def as_number(beta: float | BetaTarget) -> float:
-    """A beta that rewards can be divided by.
+AUTO_ESS = 0.25
+"""The effective sample size of `beta: auto`, as a fraction of a prompt's candidates."""
+
+
+def with_number(rewards: np.ndarray, beta: Beta) -> tuple[np.ndarray, float]:
+    """Rewards [p, n], and a beta that they can be divided by. For "auto", they are in units of each prompt's beta.
 
     Raises:
         ConfigError: it has yet to be solved.
     """
     if isinstance(beta, BetaTarget):
         raise ConfigError("Solving beta needs the scores of a complete run: give it as a number here.")
-    return beta
+    return (_in_own_betas(rewards), 1.0) if beta == "auto" else (rewards, beta)
+
+
+def _in_own_betas(rewards: np.ndarray) -> np.ndarray:
+    """By bisection of log beta. Where more than `AUTO_ESS` of the candidates tie for the best, beta is nearly 0."""
+    gaps = rewards - rewards.max(axis=1, keepdims=True)
+    gaps /= np.maximum(-gaps.min(axis=1, keepdims=True), np.finfo(np.float64).tiny)
+    log_beta = np.zeros((len(gaps), 1))
+    for step in 32 / 2.0 ** np.arange(32):
+        weights = np.exp(gaps * np.exp(-log_beta))
+        ess = weights.sum(axis=1) ** 2 / np.einsum("pn,pn->p", weights, weights)
+        log_beta[:, 0] += np.where(ess < AUTO_ESS * gaps.shape[1], step, -step)
+    return gaps * np.exp(-log_beta)
 
 
 @dataclass(frozen=True)

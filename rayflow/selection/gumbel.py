@@ -12,7 +12,7 @@ import numpy as np
 
 from rayflow.core import draws
 from rayflow.selection.base import CountOptions, Selections, at_once, finite, in_blocks
-from rayflow.selection.beta import BetaTarget, PositiveBeta, PositiveBetaByTask, as_number
+from rayflow.selection.beta import BetaTarget, PositiveBeta, PositiveBetaByTask, with_number
 
 
 class Gumbel:
@@ -22,7 +22,8 @@ class Gumbel:
         """Samples from softmax(reward / beta) without replacement.
 
         Attributes:
-            beta: temperature in reward units, above 0. {ess: 24} or {kl: 0.5} solves it from the run's scores.
+            beta: temperature in reward units, above 0. {ess: 24} or {kl: 0.5} solves it from the run's scores,
+                and "auto" for each prompt.
             beta_by_task: a beta for some tasks of a `by_task` reward, such as {math: 0.3}. The other tasks use
                 `beta`.
         """
@@ -42,8 +43,9 @@ class Gumbel:
 
     def _block(self, rewards: np.ndarray, seeds: np.ndarray) -> Selections:
         n = rewards.shape[1]
+        rewards, beta = with_number(rewards, self.options.beta)
         # The maximum is taken away first, so that a small beta cannot overflow upwards.
         with np.errstate(over="ignore"):  # a gap beyond the range of floats is -inf: never before the others
-            keys = (rewards - rewards.max(axis=1, keepdims=True)) / as_number(self.options.beta)
+            keys = (rewards - rewards.max(axis=1, keepdims=True)) / beta
         order = np.argsort(-(keys + draws.gumbel(seeds, n)), axis=1)
         return at_once(order[:, : self.options.num_accepted], num_visits=n)

@@ -16,7 +16,7 @@ from pydantic import Field, model_validator
 
 from rayflow.core.compatibility import Earlier
 from rayflow.selection.base import CountOptions, Selections, finite
-from rayflow.selection.beta import Beta, BetaByTask, BetaTarget, as_number
+from rayflow.selection.beta import Beta, BetaByTask, BetaTarget, with_number
 
 
 class RejectionSampling:
@@ -33,7 +33,8 @@ class RejectionSampling:
 
         Attributes:
             beta: temperature of the target policy, in reward units. 0 accepts the highest rewards, and a large value
-                ignores the rewards. {ess: 24} or {kl: 0.5} solves it from the run's scores.
+                ignores the rewards. {ess: 24} or {kl: 0.5} solves it from the run's scores. "auto" solves it for
+                each prompt, for an effective sample size of a quarter of its candidates.
             beta_by_task: a beta for some tasks of a `by_task` reward, such as {math: 0.3}. The other tasks use
                 `beta`.
             shuffle: visit each prompt's candidates in a seeded random order. The order affects the distribution, so
@@ -62,6 +63,10 @@ class RejectionSampling:
         def _go_together(self) -> RejectionSampling.Config:
             if self.ceiling is not None and self.pilot is not None:
                 raise ValueError("'pilot' estimates an unknown ceiling: set it or 'ceiling', not both")
+            if self.stops_early and self.beta == "auto":
+                raise ValueError(
+                    "'ceiling' and 'pilot' decide before all candidates are known: give beta as a number"
+                )
             if self.stops_early and (self.maximum != "pass" or self.text_keyed):
                 raise ValueError(
                     "'ceiling' and 'pilot' work only with Algorithm 1: remove 'maximum' and 'text_keyed'"
@@ -114,13 +119,14 @@ class RejectionSampling:
         # Compiled, or loaded from the compiler's cache: half a second that only a selection takes.
         from rayflow.selection.rejection_loop import select_rows
 
-        rewards, options = np.ascontiguousarray(finite(rewards)), self.options
+        options = self.options
+        rewards, beta = with_number(np.ascontiguousarray(finite(rewards)), options.beta)
         texts = np.tile(np.arange(rewards.shape[1]), (len(rewards), 1)) if keys is None else keys
         return select_rows(
             rewards,
             np.ascontiguousarray(texts, np.int64),
             np.ascontiguousarray(seeds, np.uint64),
-            as_number(options.beta),
+            beta,
             options.num_accepted,
             # In the order of the draws, later candidates change nothing that was decided before them.
             options.shuffle and not self.stops_early,

@@ -24,7 +24,6 @@ SCHEMA = "rayflow.schema.json"
 _TRAIN, _EVALUATION = "prompts.jsonl", "evaluation.jsonl"
 _TEMPLATES = Path(__file__).with_name("templates")
 _SHIPPED = {
-    "sentiment": "sentiment.yaml",
     "constraints": "instructions.yaml",
     "judge": "rubric.yaml",
     "tool_call": "tool-calls.yaml",
@@ -36,9 +35,12 @@ _PROMPTS_OF = {"ensemble": "function", "chain": "math"}
 _ALIASES = {"rule": "function", "rubric": "judge"}
 _VERIFIERS = ("math", "code", "exact", "choice", "json_schema", "json_fields")
 """Starts that train with RAFT, as jobs/choosing.md advises: DPO on right against wrong responses can lower both."""
+_WITH_WRONG = ("function", "chain", "by_task")
+"""Starts that pair right responses with wrong ones. All others that are no verifiers get `_RSO`."""
 _LONG = ("math", "code", "chain", "by_task")
 """Starts whose right responses have steps or a program."""
 _RAFT = "{kind: sft}                # rejection sampling fine-tuning (RAFT) on the right responses; or dpo"
+_RSO = "{kind: sft_dpo}            # rejection sampling accepts 8 candidates: SFT on those, and DPO on their pairs"
 _DPO = (
     "{kind: weighted_sum, parts: [{loss: {kind: dpo, gamma: 0.3}}, {loss: chosen_likelihood}]}"
     "    # DPO with an NLL term; gamma is TRL's beta"
@@ -76,7 +78,7 @@ def write_project(
     fit = None if table is None else fitted(table, reward, folder)
     has_gpu = is_installed("vllm")  # the build for GPUs
     if reward in _SHIPPED:
-        files = _shipped(reward, name)
+        files = _shipped(_SHIPPED[reward], name)
         if has_gpu:
             files[PROJECT] = _on_one_gpu(files[PROJECT])
         if fit is not None:
@@ -122,8 +124,8 @@ def _yaml(value: Any) -> str:
     return listed.strip()[1:-1]
 
 
-def _shipped(reward: str, name: str) -> dict[str, str]:
-    text = _bundled(f"jobs/configs/{_SHIPPED[reward]}")
+def _shipped(config: str, name: str) -> dict[str, str]:
+    text = _bundled(f"jobs/configs/{config}")
     text = re.sub(r"^name: .*$", f"name: {name}", text, flags=re.MULTILINE)
     # A demo's fixed rate suits only its own model and prompts.
     text = re.sub(r"learning_rate: [0-9].*", "learning_rate: auto", text)
@@ -138,14 +140,15 @@ def _shipped(reward: str, name: str) -> dict[str, str]:
 
 
 def _from_templates(reward: str, name: str, fit: Fit | None, has_gpu: bool) -> dict[str, str]:
-    files = _shipped("sentiment", name)  # its prompts suit any reward that reads no column
+    files = _shipped("sentiment.yaml", name)  # its prompts suit any reward that reads no column
     rows = _TEMPLATES / f"{_PROMPTS_OF.get(reward, reward)}.jsonl"
     if rows.exists():
         lines = rows.read_text(encoding="utf-8").splitlines(keepends=True)
         files |= {_TRAIN: "".join(lines[:-2]), _EVALUATION: "".join(lines[-2:])}
     if reward in _WITH_FUNCTION:
         files["reward.py"] = _template("reward.py.txt")
-    max_tokens = 1024 if reward in _LONG else 192
+    max_tokens = 1024 if reward in _LONG else 48 if reward == "sentiment" else 192
+    loss = _RAFT if reward in _VERIFIERS else _DPO if reward in _WITH_WRONG else _RSO
     if fit is not None and fit.max_tokens:
         max_tokens = min(fit.max_tokens, _MOST_TOKENS)
     environment = Environment(undefined=StrictUndefined, trim_blocks=True, keep_trailing_newline=True)  # noqa: S701
@@ -154,7 +157,9 @@ def _from_templates(reward: str, name: str, fit: Fit | None, has_gpu: bool) -> d
         name=name,
         fit=fit,
         reward=_template(f"{reward}.yaml"),
-        loss=_RAFT if reward in _VERIFIERS else _DPO,
+        loss=loss,
+        num_candidates=64 if loss == _RSO else 16,
+        batch_size=2 if loss == _RSO else 4,
         max_tokens=max_tokens,
         pools=_GPU_POOLS if has_gpu else {"train": {"num_workers": 1}},
     )

@@ -178,7 +178,6 @@ def test_two_scheduled_nights_on_that_cluster(cluster, job, bucket, tmp_path):
     write_prompts(tmp_path / "held-out.jsonl", range(100, 124))
     job["evaluate"]["num_samples"] = 32
     job["train"] |= {"learning_rate": [6e-4], "choose": {"scales": [], "num_samples": 64}}
-    job["select"] = {"beta": 10}  # a refresh does not solve for it
     job["refresh"] = {"missing": "keep", "promote": {"deploy": 'echo "deployed $RAYFLOW_MODEL"'}}
     (tmp_path / "job.yaml").write_text(yaml.safe_dump(job))
 

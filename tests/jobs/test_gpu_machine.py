@@ -109,7 +109,7 @@ def test_the_smoke_job_runs_on_two_cpu_workers(tmp_path, ray_home):
     settings += ["compute.train.num_workers=2", "compute.train.num_cpus=0.5", "compute.sample.num_cpus=0.5"]
     # Less of everything, for two cores.
     settings += ["prompts.train.limit=6", "prompts.evaluation.limit=2", "train.batch_size=2"]
-    settings += ["sample.num_candidates=8", "sample.max_tokens=8", "select.beta.ess=4"]
+    settings += ["sample.num_candidates=8", "sample.max_tokens=8"]
     settings += ["evaluate.drift=null", "train.choose.limits.max_drift=null"]
     command = [sys.executable, "-m", "rayflow", "run", SMOKE, *(f"--set={each}" for each in settings)]
     cache = os.environ.get("HF_HOME", os.path.expanduser("~/.cache/huggingface"))

@@ -112,6 +112,7 @@ def test_bradley_terry_reads_the_scores_as_logits():
     ("kind", "options", "value", "slopes"),
     [
         ("dpo_per_token", {"gamma": 5.0}, 0.399056, [-0.205654, 0.164523]),
+        ("sft_dpo", {}, 1.45 + 0.0399056, [-0.0625 - 0.0205654, -0.05 + 0.0164523]),
         ("ipo", {}, 75.69, [-17.4, 17.4]),
         ("ipo", {"length_normalized": True}, 97.170306, [-2.464375, 1.9715]),
         ("sigmoid_norm", {"noise": 0.1}, 0.667675, [-0.019188, 0.019188]),

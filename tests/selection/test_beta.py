@@ -7,7 +7,7 @@ import pytest
 from pydantic import ValidationError
 
 from rayflow.errors import ConfigError, DataError
-from rayflow.selection.beta import BetaTarget, Solved, estimate, solve
+from rayflow.selection.beta import BetaTarget, Solved, estimate, solve, with_number
 from rayflow.selection.gumbel import Gumbel
 from rayflow.selection.rejection import RejectionSampling
 from tests.selection.helpers import select
@@ -79,3 +79,31 @@ def test_a_rule_takes_a_number_or_one_target(rule):
 def test_nothing_is_selected_by_a_beta_that_has_yet_to_be_solved(kind):
     with pytest.raises(ConfigError, match="give it as a number"):
         select(kind, FOUR, beta={"ess": 2})
+
+
+@pytest.mark.parametrize("n", [8, 64])
+def test_auto_gives_each_prompt_an_effective_quarter_of_its_candidates(n) -> None:
+    rewards = np.random.default_rng(0).normal(size=(3, n)) * [[1e-6], [1], [1e6]]
+    rewards[1, 0] = -1e9  # a penalty far beyond the rewards' spread
+    assert estimate(*with_number(rewards, "auto")).ess == pytest.approx([n / 4] * 3)
+
+
+@pytest.mark.parametrize("rule", [RejectionSampling, Gumbel])
+def test_auto_accepts_the_same_responses_with_rewards_times_ten(rule) -> None:
+    rewards, seeds = np.random.default_rng(0).normal(size=(50, 64)), np.arange(50, dtype=np.uint64)
+    for beta, is_same in (("auto", True), (0.5, False)):
+        selection = rule(rule.Config(beta=beta))
+        once, tenfold = (selection.select(each, seeds).accepted for each in (rewards, 10 * rewards + 3))
+        assert np.array_equal(once, tenfold) == is_same
+
+
+def test_auto_accepts_only_the_best_where_many_tie() -> None:
+    rewards = np.array([[5.0] * 20 + [4.0] * 44, [1.0] * 64])
+    selection = RejectionSampling(RejectionSampling.Config(beta="auto"))
+    tied, flat = selection.select(rewards, np.arange(2, dtype=np.uint64)).per_prompt()
+    assert len(tied) == len(flat) == 8 and tied.max() < 20
+
+
+def test_auto_needs_all_candidates() -> None:
+    with pytest.raises(ValidationError, match="give beta as a number"):
+        RejectionSampling.Config(beta="auto", ceiling=1)

@@ -11,22 +11,21 @@ prompts:
   evaluation: {path: trl-lib/ultrafeedback-prompt, split: test, limit: 128}
 
 sample:
-  num_candidates: 8
+  num_candidates: 16
   temperature: 0.7
   max_tokens: 1024
   engine: {kind: vllm, max_model_len: 2048}
 
 reward: {kind: classifier, model: Skywork/Skywork-Reward-V2-Qwen3-4B, missing_eos_penalty: 5}
 
-# Eight candidates are too few for rejection sampling. Each prompt gives one pair: its best and its worst response.
-select: {kind: all}
-pair: {kind: best_worst}
+# Rejection sampling (RSO) accepts 2 of 16 candidates, which make a pair. With 8 of 64, this GPU would need days.
+select: {kind: rejection, beta: auto, num_accepted: 2}
 
 # The frozen weights are quantized to 4 bits for training. In bfloat16 they would leave memory for only one short sequence.
 # The reference must be quantized alike, so that it equals the policy at the first step.
 reference: {precision: 4bit}
 train:
-  loss: {kind: sigmoid_norm, gamma: 0.05}   # DPO; gamma is TRL's beta
+  loss: {kind: sft_dpo}                     # SFT on the accepted responses, and DPO on their pairs
   adapter: {kind: lora, rank: 16, base: 4bit}
   learning_rate: auto                       # tries a few rates, and keeps the best model within the limits
   batch_size: 16

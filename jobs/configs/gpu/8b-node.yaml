@@ -19,14 +19,12 @@ sample:
 # A truncated response loses 5 points, so that the policy keeps ending its responses. The unit is the reward model's.
 reward: {kind: classifier, model: Skywork/Skywork-Reward-V2-Qwen3-4B, missing_eos_penalty: 5}
 
-# Rejection sampling (RSO) accepts 8 of 64 candidates, which make 4 pairs. Beta is solved from the scores, for an
-# effective sample size of 24, so it suits any reward scale.
-select: {kind: rejection, beta: {ess: 24}, num_accepted: 8}
-pair: {kind: first_round}
+# Rejection sampling (RSO) accepts 8 of 64 candidates, which make 4 pairs. `auto` suits any reward scale.
+select: {kind: rejection, beta: auto, num_accepted: 8}
 
 # zero_stage, gradient_checkpointing and micro_batch_tokens are chosen from the GPUs' memory.
 train:
-  loss: {kind: sigmoid_norm, gamma: 0.05}   # DPO; gamma is TRL's beta
+  loss: {kind: sft_dpo}                     # SFT on the accepted responses, and DPO on their pairs
   learning_rate: auto                       # tries a few rates, and keeps the best model within the limits
   batch_size: 32                            # prompts per optimizer step: up to 128 pairs
 

@@ -15,11 +15,10 @@ sample:
   engine: {kind: vllm, max_model_len: 256, gpu_memory_utilization: 0.4}
 
 reward: {kind: classifier, model: cross-encoder/ms-marco-MiniLM-L6-v2}
-select: {kind: rejection, beta: {ess: 8}, num_accepted: 4}
-pair: {kind: first_round}
+select: {kind: rejection, beta: auto, num_accepted: 4}
 
 train:
-  loss: {kind: sigmoid_norm, gamma: 0.1}
+  loss: {kind: sft_dpo}
   learning_rate: [1.0e-5, 3.0e-5]
   choose: {scales: [0.5]}
   batch_size: 16

@@ -201,7 +201,9 @@ class Catalog:
             for each in metadata
         ):
             # A beta is annotated as a number, and its validator also takes a target.
-            return any_of([_scalar(annotation, metadata), self._block(BetaTarget, path, parent)])
+            return any_of(
+                [_scalar(annotation, metadata), {"enum": ["auto"]}, self._block(BetaTarget, path, parent)]
+            )
         return _scalar(annotation, metadata)
 
     def _block(self, model: type[BaseModel], path: str, parent: Block) -> Schema:

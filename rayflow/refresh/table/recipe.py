@@ -85,7 +85,7 @@ def settings_of(plan: Plan) -> dict[str, dict[str, Any]]:
 
     if "beta" in plan.stages:
         raise ConfigError(
-            "select.beta: give it as a number, such as `rayflow diagnose RUN` finds. A refresh computes some "
+            "select.beta: give it as a number, or as auto. A refresh computes some "
             "prompts each day, and a beta solved from one day's scores would select differently from one day "
             "to the next."
         )

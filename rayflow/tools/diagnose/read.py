@@ -177,10 +177,10 @@ def _size(plan: Plan, scored: Artifact, task: str | None) -> int | None:
 
 
 def _own_beta(plan: Plan, task: str | None) -> float | None:
-    """The beta that the run selects with; None where it has yet to be solved."""
+    """The beta that the run selects with; None where it has yet to be solved, or each prompt has its own."""
     beta = plan.config.select.beta_by_task.get(task, plan.config.select.beta)
     if not isinstance(beta, BetaTarget):
-        return beta
+        return None if beta == "auto" else beta
     solved = plan.artifacts["beta"]
     if not solved.committed:
         return None

@@ -1,0 +1,52 @@
+"""The recommended loss after rejection sampling: SFT on the accepted responses, and a small DPO term on their pairs.
+
+DPO alone learns only the difference between two accepted responses, and nothing from their having been accepted.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal
+
+from pydantic import Field
+
+from rayflow.losses.base import LossInputs
+from rayflow.losses.dpo_per_token import DpoPerToken
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+class SftDpo(DpoPerToken):
+    """-(L_w / |y_w| + L_l / |y_l|) / 2 + dpo_weight * `DpoPerToken` for every pair.
+
+    Both terms are means over tokens, so their balance does not depend on the responses' length. With the defaults, the
+    chosen response starts with three times the gradient of the other, and no response is ever pushed down.
+    """
+
+    class Config(DpoPerToken.Config):
+        """SFT on both responses of each pair, plus length-normalized DPO. Both must have been selected as good.
+
+        Attributes:
+            gamma: scales the mean log-probability ratio per token in the DPO term.
+            dpo_weight: multiplies the DPO term.
+        """
+
+        kind: str = "sft_dpo"
+        dpo_weight: float = Field(default=0.1, gt=0)
+
+    unit: Literal["pairs"] = "pairs"
+    uses_reference = True
+    uses_rewards = False
+    uses_targets = False
+    uses_unpaired = False
+    imitates = True
+    separable = True
+
+    def __init__(self, options: Config) -> None:
+        super().__init__(options)
+        self.dpo_weight = options.dpo_weight
+
+    def __call__(self, inputs: LossInputs) -> Tensor:
+        """Loss of every pair: [p] float32."""
+        likelihood = (inputs.logprobs / inputs.num_tokens)[inputs.pairs].mean(dim=1)
+        return self.dpo_weight * super().__call__(inputs) - likelihood

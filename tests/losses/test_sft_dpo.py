@@ -1,0 +1,85 @@
+"""The recommended recipe: its loss, its defaults, and the configurations that ship it."""
+
+import pytest
+
+from rayflow.config import RunConfig, load_config, schema_of
+from rayflow.errors import ConfigError
+from rayflow.pipeline.checks.settings import check_method, loss_advice
+from rayflow.pipeline.method import Method
+from rayflow.report.method_name import method_name
+from rayflow.starts.project import write_project
+from tests.losses.helpers import inputs, make, value_and_gradient
+
+RECIPE = ("rejection", "auto", "first_round", "random", "sft_dpo")
+
+
+def configured(**settings):
+    reward = {"kind": "function", "function": "rayflow.rewards.length:num_words"}
+    usual = {
+        "name": "run",
+        "model": "fake",
+        "prompts": {"train": {"path": "prompts.jsonl"}},
+        "reward": reward,
+    }
+    return RunConfig.model_validate(usual | {"train": {"loss": "sft_dpo"}} | settings)
+
+
+def recipe_of(config):
+    return config.select.kind, config.select.beta, config.pair.kind, config.pair.ties, config.train.loss.kind
+
+
+@pytest.mark.parametrize("num_tokens", [25, 1000])
+def test_the_two_terms_keep_their_balance_at_any_length(num_tokens):
+    logprobs = [-0.8 * num_tokens, -0.6 * num_tokens]
+    example = inputs(logprobs, logprobs, num_tokens=[num_tokens] * 2)
+    chosen, rejected = (num_tokens * value_and_gradient(make("sft_dpo"), example)[1]).tolist()
+    sft, dpo = -(chosen + rejected) / 2, (rejected - chosen) / 2
+    assert (sft, dpo) == pytest.approx((0.5, 0.25))
+
+
+def test_the_loss_alone_names_the_recipe():
+    config = configured()
+    assert recipe_of(config) == RECIPE and (config.select.num_accepted, config.sample.num_candidates) == (
+        8,
+        64,
+    )
+    assert method_name(config) == "RSO with SFT + DPO" and not loss_advice(config)
+    assert configured(select={"num_accepted": 4}).select.beta == "auto"
+
+
+def test_a_run_that_names_no_method_keeps_the_papers_and_is_told():
+    config = configured(train={})
+    assert recipe_of(config) == ("rejection", 0.5, "first_round", "drop", "sigmoid_norm")
+    assert ["train.loss: sft_dpo" in line for line in loss_advice(config)] == [True]
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"source": "direct"},
+        {"reward": "exact"},
+        {"select": "all", "pair": "best_worst"},
+        {"select": "first_k"},
+    ],
+)
+def test_bad_responses_are_never_imitated(settings):
+    config = configured(**settings)
+    with pytest.raises(ConfigError, match="imitates both responses"):
+        check_method(config, Method(config))
+
+
+@pytest.mark.parametrize("name", ["facts", "refresh", "gpu/8b-node", "gpu/8b-lora", "gpu/smoke"])
+def test_the_shipped_jobs_use_it(name):
+    path = f"jobs/configs/{name}.yaml"
+    assert recipe_of(load_config(path, [], schema_of(path))) == RECIPE
+
+
+def test_a_target_can_be_set_over_auto():
+    assert load_config("jobs/configs/gpu/8b-node.yaml", ["select.beta.ess=4"]).select.beta.ess == 4
+
+
+@pytest.mark.parametrize("reward", ["sentiment", "classifier", "ranker", "http", "ensemble", "chrf"])
+def test_init_uses_it(reward, tmp_path):
+    write_project(tmp_path, reward)
+    config = load_config(tmp_path / "run.yaml")
+    assert recipe_of(config) == RECIPE and config.sample.num_candidates == 64
