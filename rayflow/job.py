@@ -95,7 +95,7 @@ def _run(
         ask_cluster(config.compute)
     advice = loss_advice(config)  # before keep_defaults, which may write every setting out
     config = keep_defaults(config, console)
-    for told in (*advice, *unread_settings(config), *cut_thoughts(config)):
+    for told in (*unread_settings(config), *cut_thoughts(config), *advice):
         console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
     rounds = checked_rounds(config)
     first, *later = plans = [build_run_plan(each) for each in rounds]

@@ -214,7 +214,7 @@ def test_short_prompts_are_sampled_again_as_shown() -> None:
 @pytest.mark.parametrize(
     ("beginning", "stages"),
     [
-        ("select: {beta: {ess: 24}}", {"beta"}),
+        ("select: {beta: auto}", {"select"}),
         ("select: {ceiling: 1", {"resample-3"}),
         ("kind: weighted_sum", set()),
     ],

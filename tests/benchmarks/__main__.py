@@ -16,6 +16,7 @@ NAMES = (
     "job",
     "rounds",
     "online",
+    "tables",
     "sample",
     "lora",
     "score",

@@ -85,9 +85,7 @@ def test_another_selection_solves_it_anew_or_takes_a_number(settings: dict) -> N
 
 
 def test_a_nightly_refresh_wants_a_number(settings: dict) -> None:
-    with pytest.raises(
-        ConfigError, match=r"select.beta: give it as a number, such as `rayflow diagnose RUN` finds"
-    ):
+    with pytest.raises(ConfigError, match=r"select.beta: give it as a number, or as auto"):
         settings_of(build_run_plan(with_settings(settings, select=TARGET)))
 
 
@@ -96,7 +94,10 @@ def test_a_nightly_refresh_wants_a_number(settings: dict) -> None:
     [
         ("select.beta=-1", "select.beta: Input should be greater than or equal to 0"),
         ("select.beta={es: 24}", "select.beta.es: unknown key. Did you mean 'ess'?"),
-        ("select.beta={ess: 24, kl: 1}", "select.beta: give a number, or one of {ess: 24} and {kl: 0.5}"),
+        (
+            "select.beta={ess: 24, kl: 1}",
+            "select.beta: give a number, auto, or one of {ess: 24} and {kl: 0.5}",
+        ),
         ("select.beta={ess: 16}", "select.beta.ess=16 must be below sample.num_candidates=16"),
     ],
 )

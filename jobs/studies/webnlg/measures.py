@@ -10,11 +10,17 @@ from sacrebleu.metrics import CHRF
 Triples = list[list[str]]
 _SMALL_WORDS = {"the", "of", "and", "in", "a", "0"}
 _CHRF = CHRF(word_order=2, lowercase=True)
+_BALANCED_CHRF = CHRF(word_order=2, beta=1, lowercase=True)
 
 
 def chrf(response: str, references: list[str]) -> float:
     """chrF++ against all references."""
     return float(_CHRF.sentence_score(response.strip(), references).score)
+
+
+def balanced_chrf(response: str, references: list[str]) -> float:
+    """The same with precision weighted like recall, so that length earns nothing."""
+    return float(_BALANCED_CHRF.sentence_score(response.strip(), references).score)
 
 
 def all_entities(response: str, triples: Triples, references: list[str]) -> float:

@@ -18,10 +18,6 @@ weak() {
   rayflow train-reward reward.yaml --set name=webnlg-weak --set data.train.limit=4 --set compute.runner=local
   score weak reward.model=runs/webnlg-weak/04-train/model
 }
-ranker() {
-  rayflow train-reward ranker.yaml --set compute.runner=local
-  score ranker 'reward={kind: ranker, model: runs/webnlg-ranker/04-train/model}'
-}
 shuffled() {
   score shuffled 'reward={kind: "jobs.studies.ifeval.shuffled:ShuffledReward",
     reward: {kind: classifier, model: runs/webnlg-reward/04-train/model}}'
@@ -38,10 +34,8 @@ on_file() {
 
 hinge='train.loss={kind: hinge_norm, gamma: 0.3}' sft='train.loss={kind: sft, length_normalized: true}'
 plain='select={kind: first_k, num_accepted: 8}'
-ess='select.beta={ess: 15}'   # what beta 0.5 gives with the good reward model; the ranker has another scale
 people=(source=direct 'prompts.train={path: data/human-train-widest.jsonl, chat: false, limit: 48}' train.batch_size=3)
-[ $# -gt 0 ] || set -- {direct,plain,rso}-{dpo,hinge} raft rest more-sft shuffled-dpo ranker-{first-round,tournament} \
-  {rs-dpo,best-worst}-{good,weak}
+[ $# -gt 0 ] || set -- {direct,plain,rso}-{dpo,hinge} raft rest more-sft shuffled-dpo {rs-dpo,best-worst}-{good,weak}
 for method; do
   case $method in
     direct-dpo) on_file "${people[@]}" ;;
@@ -54,8 +48,6 @@ for method; do
     rest) good; on_scores rso-dpo 'select={kind: threshold, threshold: 0.9}' pair=none "$sft" ;;
     more-sft) on_file source=targets prompts.train.limit=128 train.batch_size=8 "$sft" ;;
     shuffled-dpo) shuffled; on_scores shuffled pair=first_round ;;
-    ranker-first-round) ranker; on_scores ranker "$ess" ;;
-    ranker-tournament) ranker; on_scores ranker "$ess" pair=tournament ;;
     rs-dpo-good) good; on_scores rso-dpo "$plain" pair=gap ;;
     rs-dpo-weak) weak; on_scores weak "$plain" pair=gap ;;
     best-worst-good) good; on_scores rso-dpo "$plain" pair=best_worst ;;

@@ -1,7 +1,6 @@
-# RSO's pairwise ranker, from the three widest pairs of each rated input. See README.md.
+# RSO's pairwise ranker, from the three widest pairs of each rated input. See ../recipe/README.md.
 extends: reward.yaml
 name: webnlg-ranker
-model: runs/webnlg-sft/03-train/model
 kind: ranker
 data:
   train: {path: data/human-train-widest.jsonl}

@@ -18,7 +18,7 @@ import measures
 import numpy as np
 from sacrebleu.metrics import BLEU
 
-COLUMNS = ("chrF++", "names all entities", "repeats", "invents", "words")
+COLUMNS = ("chrF++", "names all entities", "repeats", "invents", "words", "balanced chrF++")
 _BLEU = BLEU(lowercase=True, effective_order=True)
 _NUM_RESAMPLES = 2000
 
@@ -29,6 +29,7 @@ def measured(text: str, row: dict[str, Any]) -> list[float]:
     bleu = _BLEU.sentence_score(text, row["references"])
     flags = measures.all_entities(text, *facts), measures.repeats(text), measures.invents(text, *facts)
     values = [measures.chrf(text, row["references"]), *(100 * flag for flag in flags), len(text.split())]
+    values.append(measures.balanced_chrf(text, row["references"]))
     return [*values, bleu.sys_len, bleu.ref_len, *bleu.counts, *bleu.totals]
 
 
