@@ -63,9 +63,10 @@ def test_own_prompts_model_reward_and_loss_run_as_shown(
     assert json.loads(first)["loss"] == pytest.approx(at_the_reference, rel=1e-3)
 
 
-@pytest.mark.parametrize("kind", ["ranker", "http", "ensemble"])
+@pytest.mark.parametrize(("kind", "end"), [("ranker", ","), ("ranker", "\n"), ("http", ""), ("ensemble", "")])
 def test_the_other_rewards_score_and_label_as_shown(
     kind: str,
+    end: str,
     tmp_path: Path,
     tiny_model: str,
     request: pytest.FixtureRequest,
@@ -74,7 +75,7 @@ def test_the_other_rewards_score_and_label_as_shown(
     """With a tiny model in the place of each path, and a server that answers every item with a number."""
     server = request.getfixturevalue("serve")(lambda items, _: ok([len(item["response"]) for item in items]))
     monkeypatch.setenv("REWARD_TOKEN", "secret")
-    text = block("yaml", f"kind: {kind}").replace("/path/to/ranker", tiny_model)
+    text = block("yaml", f"kind: {kind}{end}").replace("/path/to/ranker", tiny_model)
     text = text.replace("/path/to/reward-model", request.getfixturevalue("pad_is_eos_model"))
     text = text.replace("http://127.0.0.1:8000/score", server.url)
     prompts = tmp_path / "prompts.jsonl"
