@@ -194,6 +194,7 @@ def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(t
     settings = (
         f"runs_dir={tmp_path}",
         "prompts.train.limit=2",
+        "train.learning_rate=2e-5",  # a single step has no warmup, and does harm at the full rate
         "evaluate.drift.max_tokens=8",
         "prompts.evaluation.limit=8",
         "sample.num_candidates=16",
