@@ -37,7 +37,7 @@ select: {kind: rejection, beta: auto, num_accepted: 8}
 reference: {source: sampler, precision: float32}
 
 train:
-  loss: {kind: sft_dpo}     # SFT on the accepted responses, and DPO on their pairs
+  loss: {kind: sft_dpo}     # SFT on the better response of each pair, and DPO
   batch_size: 2             # prompts per optimizer step
   learning_rate: 7.0e-5     # near the first guess of `auto`, whose search takes several trainings
   precision: float32

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from rayflow.losses.chosen_likelihood import ChosenLikelihood
 from rayflow.losses.rrhf import Rrhf
+from rayflow.losses.sft_dpo import SftDpo
 from rayflow.losses.slic import Slic
 from rayflow.losses.weighted_sum import WeightedSum
 
@@ -16,4 +17,4 @@ def imitates_best(loss: object) -> bool:
         )
     if isinstance(loss, Slic):
         return loss.regularization > 0 and loss.y_ref == "best"
-    return isinstance(loss, ChosenLikelihood | Rrhf)
+    return isinstance(loss, ChosenLikelihood | Rrhf | SftDpo)

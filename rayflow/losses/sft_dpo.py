@@ -1,4 +1,4 @@
-"""The recommended loss after rejection sampling: SFT on the accepted responses, and a small DPO term on their pairs.
+"""The recommended loss after rejection sampling: SFT on the chosen responses, and a small DPO term.
 
 DPO alone learns only the difference between two accepted responses, and nothing from their having been accepted.
 """
@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
 
 class SftDpo(DpoPerToken):
-    """-(L_w / |y_w| + L_l / |y_l|) / 2 + dpo_weight * `DpoPerToken` for every pair.
+    """-L_w / |y_w| + dpo_weight * `DpoPerToken` for every pair.
 
     Both terms are means over tokens, so their balance does not depend on the responses' length. With the defaults, the
-    chosen response starts with three times the gradient of the other, and no response is ever pushed down.
+    SFT term starts with four times the DPO term's gradient on the chosen response.
     """
 
     class Config(DpoPerToken.Config):
-        """SFT on both responses of each pair, plus length-normalized DPO. Both must have been selected as good.
+        """SFT on the chosen response of each pair, plus length-normalized DPO.
 
         Attributes:
             gamma: scales the mean log-probability ratio per token in the DPO term.
@@ -39,7 +39,6 @@ class SftDpo(DpoPerToken):
     uses_rewards = False
     uses_targets = False
     uses_unpaired = False
-    imitates = True
     separable = True
 
     def __init__(self, options: Config) -> None:
@@ -48,5 +47,5 @@ class SftDpo(DpoPerToken):
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32."""
-        likelihood = (inputs.logprobs / inputs.num_tokens)[inputs.pairs].mean(dim=1)
+        likelihood = (inputs.logprobs / inputs.num_tokens)[inputs.pairs[:, 0]]
         return self.dpo_weight * super().__call__(inputs) - likelihood

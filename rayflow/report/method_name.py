@@ -32,7 +32,7 @@ def method_name(config: RunConfig) -> str:
     loss = _loss_name(config.train.loss)
     if config.select is None or config.pair is None:
         return loss
-    if needs(build("loss", config.train.loss)).imitates and config.train.loss.kind != "sft_dpo":
+    if needs(build("loss", config.train.loss)).imitates:
         sample = config.sample
         # A later round names its own policy, or the first one, as the model that samples.
         is_own = sample.model in (None, config.model, config.evaluate.baseline_model)

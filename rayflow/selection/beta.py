@@ -49,6 +49,8 @@ def _number_or_target(value: Any, number: Callable[[Any], float]) -> Any:
     """Three forms of one setting, so that a mistake in one of them is not explained by another."""
     if value == "auto":
         return value
+    if isinstance(value, str) and value.lower().startswith("auto"):
+        raise ValueError("give a number, auto, or one of {ess: 24} and {kl: 0.5}")
     if not isinstance(value, dict | BetaTarget):
         return number(value)
     try:
@@ -69,7 +71,7 @@ PositiveBetaByTask = Annotated[dict[str, Annotated[float, Field(gt=0)]], Earlier
 """Task names of a `by_task` reward with their own beta; the other tasks take `beta`."""
 
 
-AUTO_ESS = 0.25
+AUTO_ESS = 0.1
 """The effective sample size of `beta: auto`, as a fraction of a prompt's candidates."""
 
 
@@ -81,18 +83,18 @@ def with_number(rewards: np.ndarray, beta: Beta) -> tuple[np.ndarray, float]:
     """
     if isinstance(beta, BetaTarget):
         raise ConfigError("Solving beta needs the scores of a complete run: give it as a number here.")
-    return (_in_own_betas(rewards), 1.0) if beta == "auto" else (rewards, beta)
+    return (in_own_betas(rewards, AUTO_ESS), 1.0) if beta == "auto" else (rewards, beta)
 
 
-def _in_own_betas(rewards: np.ndarray) -> np.ndarray:
-    """By bisection of log beta. Where more than `AUTO_ESS` of the candidates tie for the best, beta is nearly 0."""
+def in_own_betas(rewards: np.ndarray, fraction: float) -> np.ndarray:
+    """For an effective `fraction` of the candidates, by bisection. Where more tie for the best, beta is nearly 0."""
     gaps = rewards - rewards.max(axis=1, keepdims=True)
     gaps /= np.maximum(-gaps.min(axis=1, keepdims=True), np.finfo(np.float64).tiny)
     log_beta = np.zeros((len(gaps), 1))
     for step in 32 / 2.0 ** np.arange(32):
         weights = np.exp(gaps * np.exp(-log_beta))
         ess = weights.sum(axis=1) ** 2 / np.einsum("pn,pn->p", weights, weights)
-        log_beta[:, 0] += np.where(ess < AUTO_ESS * gaps.shape[1], step, -step)
+        log_beta[:, 0] += np.where(ess < fraction * gaps.shape[1], step, -step)
     return gaps * np.exp(-log_beta)
 
 

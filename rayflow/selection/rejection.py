@@ -34,7 +34,7 @@ class RejectionSampling:
         Attributes:
             beta: temperature of the target policy, in reward units. 0 accepts the highest rewards, and a large value
                 ignores the rewards. {ess: 24} or {kl: 0.5} solves it from the run's scores. "auto" solves it for
-                each prompt, for an effective sample size of a quarter of its candidates.
+                each prompt, for an effective sample size of a tenth of its candidates.
             beta_by_task: a beta for some tasks of a `by_task` reward, such as {math: 0.3}. The other tasks use
                 `beta`.
             shuffle: visit each prompt's candidates in a seeded random order. The order affects the distribution, so

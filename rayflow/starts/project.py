@@ -40,7 +40,7 @@ _WITH_WRONG = ("function", "chain", "by_task")
 _LONG = ("math", "code", "chain", "by_task")
 """Starts whose right responses have steps or a program."""
 _RAFT = "{kind: sft}                # rejection sampling fine-tuning (RAFT) on the right responses; or dpo"
-_RSO = "{kind: sft_dpo}            # rejection sampling accepts 8 candidates: SFT on those, and DPO on their pairs"
+_RSO = "{kind: sft_dpo}            # rejection sampling accepts 8 candidates, as 4 pairs: SFT on the chosen, and DPO"
 _DPO = (
     "{kind: weighted_sum, parts: [{loss: {kind: dpo, gamma: 0.3}}, {loss: chosen_likelihood}]}"
     "    # DPO with an NLL term; gamma is TRL's beta"

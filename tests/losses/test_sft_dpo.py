@@ -3,11 +3,11 @@
 import pytest
 
 from rayflow.config import RunConfig, load_config, schema_of
-from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.settings import check_method, loss_advice
 from rayflow.pipeline.method import Method
 from rayflow.report.method_name import method_name
 from rayflow.starts.project import write_project
+from rayflow.training.search import first_rate
 from tests.losses.helpers import inputs, make, value_and_gradient
 
 RECIPE = ("rejection", "auto", "first_round", "random", "sft_dpo")
@@ -33,8 +33,8 @@ def test_the_two_terms_keep_their_balance_at_any_length(num_tokens):
     logprobs = [-0.8 * num_tokens, -0.6 * num_tokens]
     example = inputs(logprobs, logprobs, num_tokens=[num_tokens] * 2)
     chosen, rejected = (num_tokens * value_and_gradient(make("sft_dpo"), example)[1]).tolist()
-    sft, dpo = -(chosen + rejected) / 2, (rejected - chosen) / 2
-    assert (sft, dpo) == pytest.approx((0.5, 0.25))
+    sft, dpo = -(chosen + rejected), rejected
+    assert (sft, dpo) == pytest.approx((1, 0.25))
 
 
 def test_the_loss_alone_names_the_recipe():
@@ -53,19 +53,14 @@ def test_a_run_that_names_no_method_keeps_the_papers_and_is_told():
     assert ["train.loss: sft_dpo" in line for line in loss_advice(config)] == [True]
 
 
-@pytest.mark.parametrize(
-    "settings",
-    [
-        {"source": "direct"},
-        {"reward": "exact"},
-        {"select": "all", "pair": "best_worst"},
-        {"select": "first_k"},
-    ],
-)
-def test_bad_responses_are_never_imitated(settings):
-    config = configured(**settings)
-    with pytest.raises(ConfigError, match="imitates both responses"):
-        check_method(config, Method(config))
+def test_with_a_verifier_only_right_responses_are_imitated():
+    config = configured(reward="exact")
+    check_method(config, Method(config))
+    assert (config.select.kind, config.pair.kind, config.pair.min_reward) == ("all", "right_wrong", 1)
+
+
+def test_the_search_begins_at_the_rate_of_sft():
+    assert first_rate(configured().train, 135e6, 16) == 7e-5
 
 
 @pytest.mark.parametrize("name", ["facts", "refresh", "gpu/8b-node", "gpu/8b-lora", "gpu/smoke"])

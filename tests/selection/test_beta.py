@@ -82,10 +82,10 @@ def test_nothing_is_selected_by_a_beta_that_has_yet_to_be_solved(kind):
 
 
 @pytest.mark.parametrize("n", [8, 64])
-def test_auto_gives_each_prompt_an_effective_quarter_of_its_candidates(n) -> None:
+def test_auto_gives_each_prompt_an_effective_tenth_of_its_candidates(n) -> None:
     rewards = np.random.default_rng(0).normal(size=(3, n)) * [[1e-6], [1], [1e6]]
     rewards[1, 0] = -1e9  # a penalty far beyond the rewards' spread
-    assert estimate(*with_number(rewards, "auto")).ess == pytest.approx([n / 4] * 3)
+    assert estimate(*with_number(rewards, "auto")).ess == pytest.approx([max(1, n / 10)] * 3)
 
 
 @pytest.mark.parametrize("rule", [RejectionSampling, Gumbel])
@@ -107,3 +107,8 @@ def test_auto_accepts_only_the_best_where_many_tie() -> None:
 def test_auto_needs_all_candidates() -> None:
     with pytest.raises(ValidationError, match="give beta as a number"):
         RejectionSampling.Config(beta="auto", ceiling=1)
+
+
+def test_a_misspelled_auto_is_told_the_word() -> None:
+    with pytest.raises(ValidationError, match="a number, auto, or"):
+        RejectionSampling.Config(beta="Auto")

@@ -25,7 +25,7 @@ select: {kind: rejection, beta: auto, num_accepted: 2}
 # The reference must be quantized alike, so that it equals the policy at the first step.
 reference: {precision: 4bit}
 train:
-  loss: {kind: sft_dpo}                     # SFT on the accepted responses, and DPO on their pairs
+  loss: {kind: sft_dpo}                     # SFT on the better response of each pair, and DPO
   adapter: {kind: lora, rank: 16, base: 4bit}
   learning_rate: auto                       # tries a few rates, and keeps the best model within the limits
   batch_size: 16

@@ -24,7 +24,7 @@ select: {kind: rejection, beta: auto, num_accepted: 8}
 
 # zero_stage, gradient_checkpointing and micro_batch_tokens are chosen from the GPUs' memory.
 train:
-  loss: {kind: sft_dpo}                     # SFT on the accepted responses, and DPO on their pairs
+  loss: {kind: sft_dpo}                     # SFT on the better response of each pair, and DPO
   learning_rate: auto                       # tries a few rates, and keeps the best model within the limits
   batch_size: 32                            # prompts per optimizer step: up to 128 pairs
 

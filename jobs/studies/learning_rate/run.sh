@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# One task of the study, in the working directory: run.sh instructions, or run.sh facts. It resumes.
+# One task of the study, in the working directory: run.sh instructions|facts|long. It resumes.
 set -euo pipefail
 here=$(dirname "$0") task=$1
 cp "$here"/*.yaml "$here/fact_check.py" .
@@ -17,10 +17,20 @@ grid() {
     "prompts.validation.path=prompts/$task-test.jsonl"
 }
 raft='[1e-5, 2e-5, 4e-5, 8e-5, 1.6e-4, 3.2e-4]' pairs='[5e-6, 1e-5, 2e-5, 4e-5, 8e-5, 1.6e-4]'
+dpo=(select=all 'pair={kind: right_wrong, max_pairs: 2}' 'train.loss={kind: dpo, gamma: 0.1}')
 
+if [ "$task" = long ]; then
+  rayflow run instructions.yaml --until score
+  for limit in 5 null; do
+    long=(train.batch_size=1 "train.choose.max_trainings=$limit")
+    variant "long-raft-$limit" instructions "${long[@]}"
+    variant "long-dpo-$limit" instructions "${long[@]}" "${dpo[@]}"
+  done
+  exit
+fi
 rayflow run "$task.yaml"
 if [ "$task" = instructions ]; then
-  variant instructions-dpo instructions select=all 'pair={kind: right_wrong, max_pairs: 2}' 'train.loss={kind: dpo, gamma: 0.1}'
+  variant instructions-dpo instructions "${dpo[@]}"
   grid instructions "$raft"
   grid instructions-dpo "$pairs"
 else

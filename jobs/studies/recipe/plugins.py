@@ -1,4 +1,4 @@
-"""The rivals' pairing and loss, and a reward that only carries guards."""
+"""The rivals' selection, pairing and losses, and a reward that only carries guards."""
 
 from __future__ import annotations
 
@@ -9,10 +9,39 @@ import numpy as np
 
 from rayflow.core.options import KindOptions
 from rayflow.losses.base import LossInputs
+from rayflow.losses.dpo_per_token import DpoPerToken
 from rayflow.pairing.base import Prefer, ResponseInfo
+from rayflow.selection.base import Selections
+from rayflow.selection.beta import in_own_betas
+from rayflow.selection.rejection import RejectionSampling
 
 if TYPE_CHECKING:
     from torch import Tensor
+
+
+class Quarter(RejectionSampling):
+    """`beta: auto` for an effective quarter of the candidates."""
+
+    class Config(RejectionSampling.Config):
+        """The rewards come in units of beta."""
+
+        beta: float = 1.0
+
+    def select(self, rewards: np.ndarray, seeds: np.ndarray, keys: np.ndarray | None = None) -> Selections:
+        """The accepted candidates of each prompt."""
+        return super().select(in_own_betas(rewards, 0.25), seeds, keys)
+
+
+class ImitateBoth(DpoPerToken):
+    """`sft_dpo` with SFT on the rejected response too."""
+
+    separable = True
+
+    def __call__(self, inputs: LossInputs) -> Tensor:
+        """Loss of every pair."""
+        return 0.1 * super().__call__(inputs) - (inputs.logprobs / inputs.num_tokens)[inputs.pairs].mean(
+            dim=1
+        )
 
 
 class Ends:

@@ -5,10 +5,12 @@ set -euo pipefail
 here=$(dirname "$0") split=$1 recipe=$2 seed=${3:-1}
 export PYTHONPATH=$here/../../..
 plugins=jobs.studies.recipe.plugins
-accepted='select={kind: rejection, beta: auto}' eight='select={kind: first_k}' two="pair={kind: '$plugins:Ends', count: 2}"
+accepted="select=$plugins:Quarter" eight='select={kind: first_k}' two="pair={kind: '$plugins:Ends', count: 2}"
 per_token='train.loss={kind: weighted_sum, parts: [{loss: dpo_per_token}, {loss: chosen_likelihood, weight: 2.5}]}'
 case $recipe in
-  recommended | ranker) rate=7e-5 settings=("$accepted" 'pair={kind: first_round, ties: random}' train.loss=sft_dpo) ;;
+  recommended | ranker) rate=7e-5 settings=('select={kind: rejection, beta: auto}' 'pair={kind: first_round, ties: random}' train.loss=sft_dpo) ;;
+  imitate-both) rate=7e-5 settings=("$accepted" pair=first_round "train.loss=$plugins:ImitateBoth") ;;
+  quarter) rate=7e-5 settings=("$accepted" pair=first_round train.loss=sft_dpo) ;;
   accepted-sft) rate=7e-5 settings=("$accepted" pair=none 'train.loss={kind: sft, length_normalized: true}') ;;
   accepted-dpo-nll) rate=3e-5 settings=("$accepted" pair=first_round "train.loss=$plugins:DpoNll") ;;
   ends) rate=3e-5 settings=(select=all "pair=$plugins:Ends" "$per_token") ;;

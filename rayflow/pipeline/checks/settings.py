@@ -111,25 +111,14 @@ def loss_advice(config: RunConfig) -> list[str]:
     if may_name_loss or config.source != "sampled" or config.reward is None:
         return []
     if not Method(config).reward_needs.verifier:
-        return (
-            [
-                "train.loss is not set, so this run uses DPO alone. The recommended recipe also imitates the accepted "
-                "responses: train.loss: sft_dpo (see jobs/choosing.md)."
-            ]
-            if _accepts_good_only(config)
-            else []
-        )
+        return [
+            "train.loss is not set, so this run uses DPO alone. The recommended recipe also imitates the chosen "
+            "responses: train.loss: sft_dpo (see jobs/choosing.md)."
+        ]
     return [
         "train.loss is not set, so this run uses DPO. With a verifier, RAFT did better in our study: "
         "train.loss: sft (see jobs/choosing.md)."
     ]
-
-
-def _accepts_good_only(config: RunConfig) -> bool:
-    """Whether even the rejected response of a pair was selected for its reward."""
-    if config.select is None or config.pair is None:
-        return False
-    return config.select.kind not in ("all", "first_k") and config.pair.kind not in ("right_wrong", "delta")
 
 
 def _of_one_process(config: RunConfig) -> list[str]:
@@ -220,11 +209,6 @@ def check_method(config: RunConfig, method: Method) -> None:
         raise ConfigError(
             f"Loss '{config.train.loss.kind}' trains on pairs, and this run makes none. Choose a pairing rule, or "
             "a loss over responses such as cross_entropy."
-        )
-    if config.train.loss.kind == "sft_dpo" and not _accepts_good_only(config):
-        raise ConfigError(
-            "Loss 'sft_dpo' imitates both responses of a pair, and this run's pairs include bad ones. Use it after "
-            "select: rejection or top_k. With a verifier, set train.loss: sft; for other pairs, dpo."
         )
     if config.selects and method.needs_range and method.reward_needs.relative:
         raise ConfigError(
