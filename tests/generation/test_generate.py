@@ -191,3 +191,10 @@ def test_a_saved_configuration_is_submitted_to_a_cluster(tiny_model, tmp_path):
     assert "20 of 20 rows got a response" in done.stdout, done.stdout + done.stderr
     responses = [json.loads(line)["response"] for line in Path("out.jsonl").read_text().splitlines()]
     assert responses[:7] == responses[7:14] and len(set(responses)) == 7
+
+
+def test_a_repeated_row_is_not_called_dropped():
+    Path("new.csv").write_text("note\na\na\n")
+    settings = [f"--set={key}={json.dumps(value)}" for key, value in PLAIN.items()]
+    done = CliRunner().invoke(app, ["generate", "fake", "--data=new.csv", "--output=out.csv", *settings])
+    assert "1 repeated or failed" in done.output and "2 of 2 rows got a response" in done.output

@@ -7,6 +7,7 @@ from fnmatch import fnmatchcase
 from rich.console import Console
 
 from rayflow.config import RunConfig
+from rayflow.config.generate import GenerateConfig
 from rayflow.core.formatting import count, duration
 from rayflow.pipeline.plan import Plan, parts_of
 from rayflow.storage.artifact import NUM_OTHER_SPLIT, Manifest
@@ -40,7 +41,11 @@ class StageListing:
         details = [description] if description else []
         num_failed = sum(each.num_failed - each.extra.get(NUM_OTHER_SPLIT, 0) for each in manifests)
         if num_failed:
-            details.append(f"[yellow]{num_failed} failed or dropped[/]")
+            # A generation answers a repeated row too.
+            is_kept = isinstance(self._plan.config, GenerateConfig) and manifests[0].name == "prompts"
+            details.append(
+                f"[yellow]{num_failed} {'repeated or failed' if is_kept else 'failed or dropped'}[/]"
+            )
         details.append("[dim]stored[/]" if was_stored else duration(sum(each.seconds for each in manifests)))
         mark = "[dim]✓[/]" if was_stored else "[green]✓[/]"
         self._console.print(f"{mark} {name} {', '.join(details)}", highlight=False, soft_wrap=True)
