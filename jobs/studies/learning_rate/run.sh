@@ -21,11 +21,10 @@ dpo=(select=all 'pair={kind: right_wrong, max_pairs: 2}' 'train.loss={kind: dpo,
 
 if [ "$task" = long ]; then
   rayflow run instructions.yaml --until score
-  for limit in 5 null; do
-    long=(train.batch_size=1 "train.choose.max_trainings=$limit")
-    variant "long-raft-$limit" instructions "${long[@]}"
-    variant "long-dpo-$limit" instructions "${long[@]}" "${dpo[@]}"
-  done
+  five=(train.batch_size=1 train.choose.max_trainings=5)
+  variant long-raft-5 instructions "${five[@]}"
+  variant long-dpo-5 instructions "${five[@]}" "${dpo[@]}"
+  variant long-raft instructions train.batch_size=1
   exit
 fi
 rayflow run "$task.yaml"
