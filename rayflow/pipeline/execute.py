@@ -246,9 +246,8 @@ class Pipeline:
             if pending:  # none is left where only the stages' own commits are
                 self._runner.run_shards(workers, pending, check=lambda: monitor.check(limit))
         monitor.check(limit)
-        added = iter(
-            added_seconds(start, [each.tally.finished for stream in begun for each in stream.counts])
-        )
+        finishes = [[each.tally.finished for each in stream.counts] for stream in begun]
+        added = iter(added_seconds(start, *finishes))
         for stream in begun:
             for count, spent in zip(stream.counts, stream.earlier, strict=True):
                 seconds = spent + next(added)
@@ -395,8 +394,10 @@ def _earlier(artifacts: Sequence[Artifact]) -> list[float]:
     return [after - before for before, after in pairwise(totals)]
 
 
-def added_seconds(start: float, finishes: Sequence[float]) -> list[float]:
+def added_seconds(start: float, host: Sequence[float], *guests: Sequence[float]) -> list[float]:
     """Stages overlap: each is charged the time since another one finished, so that the times add up to the run's."""
+    # A guest that overtakes its host by a moment would be charged all of their shared time.
+    finishes = [*host, *(finish for guest in guests for finish in map(max, guest, host))]
     added, before = [0.0] * len(finishes), start
     for place in sorted(range(len(finishes)), key=finishes.__getitem__):
         added[place], before = max(0.0, finishes[place] - before), max(before, finishes[place])

@@ -54,4 +54,8 @@ def test_a_long_response_does_not_hold_back_the_other_shards(evaluated, monkeypa
 
 def test_a_stage_is_not_charged_the_time_of_a_guest_that_ran_before_it() -> None:
     """The host's sampler and scorer, then the guest's sampler, which ended between them."""
-    assert added_seconds(100, [160, 402, 400, 0]) == [60, 2, 240, 0]
+    assert added_seconds(100, [160, 402], [400, 0]) == [60, 2, 240, 0]
+
+
+def test_a_guest_that_overtakes_its_host_is_not_charged_their_shared_time() -> None:
+    assert added_seconds(100, [324, 350], [323, 344]) == [224, 26, 0, 0]
