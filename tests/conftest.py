@@ -26,6 +26,7 @@ _CACHE = Path.home() / ".cache"
 os.environ.setdefault("HF_HOME", str(_CACHE / "huggingface"))
 os.environ.setdefault("VLLM_CACHE_ROOT", str(_CACHE / "vllm"))
 
+_PLAIN_REWARDS = ("tests.pipeline.conftest:", "parts:kind")
 _TEMPLATE = (
     "{% for message in messages %}<|im_start|>{{ message['role'] }}\n{{ message['content'] }}<|im_end|>\n"
     "{% endfor %}{% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}"
@@ -72,7 +73,7 @@ def pytest_runtest_setup() -> None:
 
 @pytest.fixture(autouse=True, scope="session")
 def shared_rewards_in_process() -> Iterator[None]:
-    """Hundreds of runs use the plain rewards of `tests.pipeline.conftest`, and a fork of this process is slow.
+    """Hundreds of runs use the plain rewards of `_PLAIN_REWARDS`, and a fork of this process is slow.
 
     Every other reward function runs where it does for a user.
     """
@@ -80,10 +81,20 @@ def shared_rewards_in_process() -> Iterator[None]:
     from rayflow.rewards.functions.process import open_function
 
     def opened(name: str, timeout_s: float | None, in_process: bool) -> Any:
-        return open_function(name, timeout_s, in_process or name.startswith("tests.pipeline.conftest:"))
+        return open_function(name, timeout_s, in_process or name.startswith(_PLAIN_REWARDS))
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(rule, "open_function", opened)
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def commands_built_once() -> Iterator[None]:
+    """Typer's test runner would build all commands from their signatures again for each call."""
+    from typer.main import get_command
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("typer.testing._get_command", functools.cache(get_command))
         yield
 
 

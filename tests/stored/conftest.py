@@ -6,11 +6,13 @@ import hashlib
 import json
 import os
 import sqlite3
+import subprocess
 import sys
 import tarfile
 from collections.abc import Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any
 
@@ -64,13 +66,25 @@ class User:
         return tables(SimpleNamespace(artifacts=finished))
 
 
+@cache
+def _extracted(version: str) -> tuple[TemporaryDirectory[str], list[Path]]:
+    """The archive's files, and those of them that name the directory in which they were written."""
+    directory = TemporaryDirectory()
+    root = Path(directory.name)
+    with tarfile.open(HERE / f"{version}.tar.xz") as archive:
+        archive.extractall(root, filter="tar")
+    made_in = (root / MADE_IN).read_bytes()
+    texts = (path for path in root.rglob("*") if path.suffix in _TEXTS and path.is_file())
+    return directory, [path.relative_to(root) for path in texts if made_in in path.read_bytes()]
+
+
 def unpack(version: str, folder: Path) -> None:
     """A stored folder, in a place of its own: as if everything had been made there."""
-    with tarfile.open(HERE / f"{version}.tar.xz") as archive:
-        archive.extractall(folder, filter="tar")
+    source, with_paths = _extracted(version)
+    subprocess.run(["cp", "-a", f"{source.name}/.", folder], check=True)  # copytree would split hard links
     made_in, here = (folder / MADE_IN).read_text(), str(folder)
-    for path in folder.rglob("*"):
-        if path.suffix in _TEXTS and path.is_file() and made_in in (text := path.read_text(encoding="utf-8")):
+    for path in map(folder.joinpath, with_paths):
+        if made_in in (text := path.read_text(encoding="utf-8")):
             times = path.stat()
             path.write_text(text.replace(made_in, here), encoding="utf-8")
             os.utime(path, ns=(times.st_atime_ns, times.st_mtime_ns))
