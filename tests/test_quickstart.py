@@ -185,7 +185,7 @@ def test_a_stored_run_of_the_demonstration_goes_on_as_it_was_made(tmp_path: Path
     assert "07-train" in plan() and "eval-prompts" not in plan()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(tmp_path: Path) -> None:
     """No model, no token of Ray, no cache: the real engine, reward and trainer, with few prompts."""
     home = tmp_path / "home"

@@ -82,7 +82,7 @@ def test_a_run_that_is_killed_again_and_again_loses_and_doubles_nothing(
         assert digests(run_data(config)[0]) == undisturbed
 
 
-@pytest.mark.long
+@pytest.mark.chaos
 def test_a_refresh_that_is_killed_again_and_again_makes_one_version(bucket, proxy, tmp_path, monkeypatch):
     nightly = Nightly(tmp_path)
     nightly.write(range(8))

@@ -87,7 +87,7 @@ def test_a_run_trains_the_model_of_a_disk_and_every_command_reads_it(
     assert "all intact" in command("verify", url)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_rounds_of_an_adapter_whose_checkpoint_is_chosen(whole, bucket):
     whole["prompts"] = {
         "train": whole["prompts"]["train"] | {"limit": 4},
@@ -173,7 +173,7 @@ def test_a_table_is_refreshed_and_trained_on(bucket, tmp_path, tiny_model):
     refreshes_and_trains(bucket, tmp_path, tiny_model)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_study(bucket, tiny_model):
     study = small(tiny_model, bucket, "seeds=[1]", "rows={rso: {title: RSO}}", "tables={}")
     StudyRun(study, Console(quiet=True)).run()

@@ -31,7 +31,7 @@ def write_scripted_model(directory: Path) -> str:
         intermediate_size=64,
         num_hidden_layers=1,
         num_attention_heads=2,
-        max_position_embeddings=64,
+        max_position_embeddings=512,
         eos_token_id=tokenizer.eos_token_id,
     )
     model = LlamaForCausalLM(config).requires_grad_(False)

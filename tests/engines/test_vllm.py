@@ -161,18 +161,20 @@ class TestEngine:
 
 
 @pytest.mark.engine
-async def test_responses_are_decoded_as_written_and_end_with_the_turn(tmp_path: Path) -> None:
+@pytest.mark.long
+async def test_a_small_cache_sets_the_length_and_responses_are_decoded_as_written(tmp_path: Path) -> None:
     pytest.importorskip("vllm")
-    engine = VllmEngine(VllmEngine.Config(dtype="float32", kv_cache_gib=0.05, max_num_seqs=8))
+    engine = VllmEngine(VllmEngine.Config(dtype="float32", kv_cache_gib=0.0002, extra={"max_model_len": -1}))
     try:
         engine.setup(write_scripted_model(tmp_path))
+        assert 32 <= engine.max_model_len < 512
         await check_scripted_responses(engine)
     finally:
         engine.close()
 
 
 @pytest.mark.engine
-@pytest.mark.long
+@pytest.mark.chaos
 def test_the_engine_ends_with_a_process_that_is_killed(tiny_model: str) -> None:
     pytest.importorskip("vllm")
     code = (
@@ -358,19 +360,6 @@ def test_gpus_keep_vllms_own_choices() -> None:
     assert arguments["enforce_eager"] is False
     assert arguments["max_num_seqs"] is None
     assert arguments["max_model_len"] == -1  # as long as fits into the cache
-
-
-@pytest.mark.engine
-@pytest.mark.long
-def test_the_length_that_fits_into_the_cache_is_read_back(tiny_model: str) -> None:
-    pytest.importorskip("vllm")
-    options = VllmEngine.Config(dtype="float32", kv_cache_gib=0.0003, extra={"max_model_len": -1})
-    engine = VllmEngine(options)
-    try:
-        engine.setup(tiny_model)
-        assert 32 <= engine.max_model_len < 512
-    finally:
-        engine.close()
 
 
 @pytest.fixture

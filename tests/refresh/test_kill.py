@@ -37,10 +37,12 @@ def undisturbed(yesterday: Nightly, tmp_path_factory: pytest.TempPathFactory) ->
     return nightly.rows(), int(done.stdout)
 
 
-def moments() -> list[str]:
+def moments() -> list:
     """The write's very end, times within it, and places along the whole way (shares of all changes)."""
     times = [f"-{random.Random(seed).randrange(30_000)}" for seed in range(3)]
-    return ["after-write", *times, *(f"share {seed}" for seed in SEEDS)]
+    shares = [f"share {seed}" for seed in SEEDS]
+    others = (pytest.param(each, marks=pytest.mark.chaos) for each in times[1:] + shares[1:])
+    return ["after-write", times[0], shares[0], *others]
 
 
 @pytest.mark.parametrize("moment", moments())

@@ -151,7 +151,12 @@ def steps_of_deepspeed(job: TrainJob, load: Path | None, save: Path | None) -> l
 
 @pytest.mark.trainer
 @pytest.mark.parametrize(
-    "options", [{"zero_stage": 1}, {"zero_stage": 3, "gradient_checkpointing": True}], ids=str
+    "options",
+    [
+        pytest.param({"zero_stage": 1}, marks=pytest.mark.slow),
+        {"zero_stage": 3, "gradient_checkpointing": True},
+    ],
+    ids=str,
 )
 @pytest.mark.long
 def test_two_workers_give_the_history_of_one_also_from_a_checkpoint(

@@ -214,7 +214,7 @@ def every_stage(jobs: list[TrainJob]) -> list[tuple[bool, str]]:
 
 
 @pytest.mark.trainer
-@pytest.mark.long
+@pytest.mark.slow
 def test_several_workers_probe_the_rounded_weights_and_fail_together(
     tiny_model: str, groups: Path, tmp_path: Path
 ) -> None:

@@ -81,7 +81,7 @@ def test_rewards_are_those_of_transformers_to_float32_and_read_at_the_last_token
 
 
 @pytest.mark.engine
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_pair_gets_its_token_types(pair_model):
     in_vllm = reward(pair_model, backend="vllm")
     try:

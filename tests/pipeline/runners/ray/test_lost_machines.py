@@ -20,7 +20,7 @@ def test_machines_that_are_taken_away_cost_no_restart_and_no_row(tmp_path: Path)
     assert len(found["prompts"]) == len(set(found["prompts"])) == 16
 
 
-@pytest.mark.long
+@pytest.mark.chaos
 def test_what_a_lost_machine_had_in_work_goes_to_those_that_are_left(tmp_path: Path) -> None:
     """Ray would keep it for the lost actor, which finds no room."""
     found = on_a_cluster("lost_machines", tmp_path, "alone")

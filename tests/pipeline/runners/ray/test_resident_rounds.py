@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-pytestmark = [pytest.mark.long, pytest.mark.trainer]
+pytestmark = [pytest.mark.chaos, pytest.mark.trainer]
 
 
 def test_a_killed_run_resumes_to_the_weights_of_an_uninterrupted_one(

@@ -130,7 +130,7 @@ def test_two_workers_train_the_plain_loops_reward_model(cluster, tiny_model, gro
         assert torch.allclose(weights[name], tensor, atol=1e-4), name
 
 
-@pytest.mark.long
+@pytest.mark.chaos
 def test_a_killed_worker_costs_a_restart_and_changes_no_number(cluster, tiny_model, groups, plain, tmp_path):
     job = small_job(tiny_model, groups, tmp_path / "out")
     storage = tmp_path / "storage"
