@@ -46,6 +46,21 @@ def write_reward_model(tiny_model, folder):
         part.save_pretrained(folder)
 
 
+@torch.no_grad()
+def restrict_to_ascii(folder):
+    """A table stores texts. Invalid UTF-8 would come back as U+FFFD, and SFT would learn that character."""
+    model, tokenizer = AutoModelForCausalLM.from_pretrained(folder), AutoTokenizer.from_pretrained(folder)
+    texts = (tokenizer.decode([token]) for token in range(model.config.vocab_size))
+    others = [token for token, text in enumerate(texts) if not text or not text.isascii()]
+    model.model.embed_tokens.weight[:, 0] = 1  # a constant feature, since the LM head has no bias
+    for layer in model.model.layers:
+        layer.self_attn.o_proj.weight[0] = layer.mlp.down_proj.weight[0] = 0
+    model.lm_head.weight[others, 0] = -100
+    for part in (model, tokenizer):
+        part.save_pretrained(folder.with_name("ascii"))
+    return folder.with_name("ascii")
+
+
 @pytest.fixture
 def job(bucket, tiny_model, tmp_path, monkeypatch):
     """The settings of job.yaml. The rendered compute.yaml is in the working directory, and the models in the bucket."""
@@ -171,13 +186,15 @@ def test_the_8b_job_searches_on_two_nodes_and_survives_the_loss_of_one(
 @pytest.mark.slow
 def test_two_scheduled_nights_on_that_cluster(cluster, job, bucket, tmp_path):
     """The second night samples from the first one's model, which is in the bucket alone."""
+    copy(restrict_to_ascii(tmp_path / "policy"), bucket / "ascii")
+    job["model"] = str(bucket / "ascii")
     days = ("2026-11-20", "2026-11-21")
     for number, day in enumerate(days):
         write_prompts(tmp_path / f"{day}.jsonl", range(40 * number, 40 * number + 40))
     job["prompts"]["train"]["path"] = "{date}.jsonl"
     write_prompts(tmp_path / "held-out.jsonl", range(100, 124))
     job["evaluate"]["num_samples"] = 32
-    job["train"] |= {"learning_rate": [6e-4], "choose": {"scales": [], "num_samples": 64}}
+    job["train"] |= {"learning_rate": [3e-4], "choose": {"scales": [], "num_samples": 64}}
     job["refresh"] = {"missing": "keep", "promote": {"deploy": 'echo "deployed $RAYFLOW_MODEL"'}}
     (tmp_path / "job.yaml").write_text(yaml.safe_dump(job))
 
