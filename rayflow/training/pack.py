@@ -26,7 +26,13 @@ import numpy as np
 from rayflow.errors import DataError, ModelError
 from rayflow.models.chat.multi_turn import as_read, is_own
 from rayflow.models.prefix_attention import leave_branch_attention, use_branch_attention
-from rayflow.models.prefix_sharing import SHARED_FAMILIES, forked_row, is_causal, why_not_shared
+from rayflow.models.prefix_sharing import (
+    SHARED_FAMILIES,
+    common_prefix,
+    forked_row,
+    is_causal,
+    why_not_shared,
+)
 from rayflow.models.resolve import num_positions
 from rayflow.training.dataset import GroupLengths
 
@@ -135,6 +141,21 @@ def pack(groups: Sequence[Branches], *, shared: bool, head_chunks: int | None = 
         head_chunks = math.ceil(sum(len(row.targets) for row in rows) / HEAD_TOKENS)
     counts = [len(responses) for _, responses in units]
     return _batch(rows, starts, width, counts, _forks(units, shared), head_chunks)
+
+
+def share_common_prefix(groups: Sequence[Branches]) -> Sequence[Branches]:
+    """Groups of one response each, as in SFT, become branches of their prompts' common prefix.
+
+    That prefix is a system message or an instruction. Other groups stay as they are: a branch cannot fork again.
+    """
+    if any(len(responses) != 1 for _, responses in groups):
+        return groups
+    size = common_prefix([prompt.tolist() for prompt, _ in groups])
+    if not size:
+        return groups
+    # The complement of an id marks a token that is read and not scored (see `multi_turn`).
+    branches = [np.concatenate([~prompt[size:], response]) for prompt, (response,) in groups]
+    return [(groups[0][0][:size], branches)]
 
 
 def _forks(units: Sequence[Branches], shared: bool) -> Forks | None:

@@ -34,7 +34,7 @@ from rayflow.training.batches import Batching, MicroStep, OptimizerStep, epoch_p
 from rayflow.training.dataset import GroupFile, GroupLengths, TrainingGroup
 from rayflow.training.kl import kl_batch
 from rayflow.training.metrics import PEAK_GPU, PEAK_RSS, Metrics, Totals, averages, part_means
-from rayflow.training.pack import Batch, Layout, first_equal, pack
+from rayflow.training.pack import Batch, Layout, first_equal, pack, share_common_prefix
 from rayflow.training.shares import Share, components
 
 if TYPE_CHECKING:
@@ -193,7 +193,9 @@ class Steps:
     def _pack(self, micro_step: MicroStep, batch: _GlobalBatch) -> Batch:
         groups = ((batch.groups[share.group], share.responses) for share in micro_step.shares)
         branches = [(g.prompt_token_ids, [g.response_token_ids[i] for i in own]) for g, own in groups]
-        return pack(branches, shared=self.layout.shared, head_chunks=micro_step.head_chunks)
+        if self.layout.shared:
+            return pack(share_common_prefix(branches), shared=True, head_chunks=micro_step.head_chunks)
+        return pack(branches, shared=False, head_chunks=micro_step.head_chunks)
 
     def _exchanged(self, scored: Sequence[tuple[MicroStep, torch.Tensor]], batch: _GlobalBatch) -> np.ndarray:
         """[size] float64, what all workers have computed in these passes; 0 for the other responses."""

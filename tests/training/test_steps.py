@@ -18,7 +18,7 @@ from rayflow.training.checkpoints import FolderStore
 from rayflow.training.dataset import GroupFile, TrainingGroup, write_groups
 from rayflow.training.loop import train
 from rayflow.training.metrics import read_metrics
-from rayflow.training.pack import Layout, lengths_of, pack
+from rayflow.training.pack import Layout, lengths_of, pack, share_common_prefix
 from rayflow.training.reference import ReferenceScorer
 from rayflow.training.scorers import response_logprobs
 from rayflow.training.shares import Share
@@ -54,6 +54,24 @@ def test_the_parts_of_a_group_give_the_whole_groups_log_probabilities_and_gradie
     )
     assert torch.allclose(parts, whole, atol=1e-4)
     assert (gradients(model, parts) - expected).norm() < 1e-3 * expected.norm()
+
+
+@pytest.mark.parametrize("family", sorted(SHARED_FAMILIES))
+def test_a_common_prefix_gives_the_log_probabilities_and_gradients_of_separate_rows(family):
+    model, prefix = tiny(family), np.arange(20, dtype=np.int32)
+    rests_and_responses = [([0, 7], [3, 4]), ([0], [5, ~6, 7]), ([0, 7], []), ([9, 9, 9], [8])]
+    groups = [
+        (np.append(prefix, rest).astype(np.int32), [np.array(response, np.int32)])
+        for rest, response in rests_and_responses
+    ]
+    batch, separate = pack(share_common_prefix(groups), shared=True), pack(groups, shared=False)
+    assert batch.forks == ((20, (4, 4, 2, 4)),) and batch.num_tokens.tolist() == [2, 2, 0, 1]
+    assert batch.position_ids.flatten()[batch.ends].tolist() == [23, 23, 21, 23]
+    plain = response_logprobs(model, separate)
+    expected = gradients(model, plain)
+    shared = response_logprobs(model, batch)
+    assert torch.allclose(shared, plain, atol=1e-4)
+    assert (gradients(model, shared) - expected).norm() < 1e-3 * expected.norm()
 
 
 class Recorder(PlainBackend):
@@ -154,6 +172,39 @@ def test_equal_responses_are_computed_once_and_count_as_often_as_they_occur(tiny
     expected = torch.cat([each.flatten() for each in torch.autograd.grad(loss, backend.weights)])
     assert metrics["loss"] == pytest.approx(loss.item(), rel=1e-4)
     assert (backend.gradient - expected).norm() < 1e-3 * expected.norm()
+
+
+@pytest.mark.parametrize(("num_responses", "num_prefixes"), [(1, 1), (2, 3)])
+def test_sft_computes_a_system_message_once_in_a_pass(
+    tiny_model, one_group, tmp_path, num_responses, num_prefixes
+):
+    system, responses = list(range(30)), (np.array([5, 6], np.int32), np.array([7, 8], np.int32))
+    groups = [
+        dataclasses.replace(
+            GroupFile(one_group)[0],
+            prompt_id=str(question),
+            prompt_token_ids=np.array([*system, question], np.int32),
+            response_token_ids=responses[:num_responses],
+            rewards=np.zeros(num_responses),
+            ref_logprobs=np.zeros(num_responses, np.float32),
+            pairs=np.zeros((0, 2), np.int32),
+            target=-1,
+            quantiles=None,
+        )
+        for question in (40, 41, 42)
+    ]
+    write_groups(tmp_path / "groups.arrow", groups)
+    job = small_job(
+        tiny_model, tmp_path / "groups.arrow", tmp_path, loss={"kind": "sft"}, micro_batch_tokens=500
+    )
+    backend, widths = Recorder(), []
+    backend.setup(job)
+    backend.scorer.register_forward_pre_hook(lambda _, inputs: widths.append(inputs[0].input_ids.numel()))
+    steps = Steps(job, GroupFile(job.groups_path), backend)
+    metrics = steps.run(*next(steps.plans(0)))
+    assert widths == [30 * num_prefixes + 3 * (1 + 2 * num_responses)]
+    separate = pack([group.branches for group in groups], shared=False)
+    assert metrics["loss"] == pytest.approx(-response_logprobs(backend.scorer.model, separate).mean().item())
 
 
 @pytest.mark.parametrize("budget", [20, 45])
