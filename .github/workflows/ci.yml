@@ -19,6 +19,15 @@ concurrency:
 
 jobs:
   tests:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: tests
+            command: bash .ci/run
+          - name: two nights on a cluster
+            command: bash tests/run.sh -m slow -n 0 tests/cluster/test_rehearsal.py
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -32,6 +41,6 @@ jobs:
       - name: Install system packages
         run: sudo apt-get update && sudo apt-get install --yes g++ libnuma1 libseccomp2
       - name: Test
-        run: bash .ci/run
+        run: ${{ matrix.command }}
         env:
           TURN: ${{ inputs.turn }}
