@@ -2,11 +2,13 @@
 
 Each size is a run of the pipeline in a process of its own: a file of prompts in, pairs out, a rule as the reward.
 Seconds are those that the stages took; starting and stopping Ray is told apart.
+With `--generate`, each size is a whole `rayflow generate` from CSV to CSV.
 """
 
 from __future__ import annotations
 
 import argparse
+import csv
 import resource
 import statistics
 import sys
@@ -18,6 +20,7 @@ from typing import Any
 
 from rich.console import Console
 
+import rayflow
 from rayflow.config import RunConfig
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plans.run import build_run_plan
@@ -42,13 +45,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--scratch", help="where runs are stored until they are measured; needs 5 KiB a prompt"
     )
+    parser.add_argument("--generate", action="store_true", help="answer a table, with one response a row")
     parser.add_argument("--side", help=argparse.SUPPRESS)
 
 
 def run(arguments: argparse.Namespace) -> dict[str, Any]:
     """Seconds and memory of each size, the time per prompt relative to the smallest size, and the targets."""
     if arguments.side:
-        return run_size(arguments, int(arguments.side))
+        return (generate_size if arguments.generate else run_size)(arguments, int(arguments.side))
     found: dict[int, list[dict[str, Any]]] = {size: [] for size in sorted(arguments.sizes)}
     for repeat in range(arguments.repeats):
         for size in list(found)[:: 1 if repeat % 2 == 0 else -1]:
@@ -57,7 +61,7 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     each = {size: statistics.median(r["seconds"] for r in results) / size for size, results in found.items()}
     smallest, largest = min(each), max(each)
     return {
-        "num_candidates": arguments.num_candidates,
+        "num_candidates": 1 if arguments.generate else arguments.num_candidates,
         "shard_size": arguments.shard_size,
         "runner": arguments.runner,
         "microseconds_per_prompt": {size: round(1e6 * value) for size, value in each.items()},
@@ -118,6 +122,33 @@ def run_size(arguments: argparse.Namespace, size: int) -> dict[str, Any]:
             "busy": {name: round(seconds, 2) for name, seconds in markers.items()},
             "driver_peak_mib": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024,
             "stored_mib": sum(p.stat().st_size for p in config.root.rglob("*.parquet")) >> 20,
+        }
+
+
+def generate_size(arguments: argparse.Namespace, size: int) -> dict[str, Any]:
+    """One table of `size` rows, whose last tenth repeats its first."""
+    with tempfile.TemporaryDirectory(dir=arguments.scratch) as scratch:
+        table, output = Path(scratch, "new.csv"), Path(scratch, "answers.csv")
+        with open(table, "w", encoding="utf-8") as file:
+            file.write("row,number\n")
+            file.writelines(f"{i},{i % (size - size // 10)}\n" for i in range(size))
+        settings = {
+            "runs_dir": scratch,
+            "prompts.prompt_template": "Tell me of number {number}.",
+            "prompts.chat": False,
+            "sample": {"engine": {"kind": "fake"}, "max_tokens": arguments.max_tokens},
+            "compute": {"runner": arguments.runner, "shard_size": arguments.shard_size},
+        }
+        begin = time.monotonic()
+        rayflow.generate("fake", str(table), str(output), settings, quiet=True)
+        seconds, usage = time.monotonic() - begin, resource.getrusage(resource.RUSAGE_SELF)
+        with open(output, encoding="utf-8", newline="") as file:
+            for i, row in zip(range(size), csv.DictReader(file), strict=True):
+                assert row["row"] == str(i) and (row["response"] or row["response_error"]), row
+        return {
+            "seconds": round(seconds, 2),
+            "driver_cpu_seconds": round(usage.ru_utime + usage.ru_stime),
+            "driver_peak_mib": usage.ru_maxrss // 1024,
         }
 
 

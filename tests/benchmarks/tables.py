@@ -1,21 +1,25 @@
 """`init --data` with its defaults beside TRL's SFTTrainer and TF-IDF, on 300 random rows of a public table.
 
-All models get the prompt that `init` wrote, and answer the test rows through `rayflow generate`. Needs scikit-learn.
+All models get the prompt that `init` wrote, and answer the test rows greedily. Needs scikit-learn.
 """
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import multiprocessing
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import yaml
+
+from rayflow.models.prefix_sharing import common_prefix
 
 NUM_ROWS = 300
 # The files' stem, the input's and the answer's columns, and the instruction.
@@ -26,18 +30,8 @@ TASKS = {
     "e2e": ("e2e", "mr", "ref", "Describe:"),
     "nl2bash": ("nl2bash", "description", "command", "Write a bash command:"),
 }
-OURS = {
-    "rayflow": [],
-    "stay-close": ["--set=train.stay_close=1"],
-    "drift-limit": [
-        "--set=train.stay_close=1",
-        "--set=train.learning_rate=auto",
-        "--set=evaluate.limits.max_drift=0.05",
-    ],
-}
+OURS = {"rayflow": [], "stay-close": ["--set=train.stay_close=1"]}
 TRL = {"trl-2e-5": 2e-5, "trl-1e-4": 1e-4}
-_LOCAL = "--set=compute.runner=local"
-"""One process with the caller's threads, as on TRL's side."""
 Rows = list[dict[str, Any]]
 
 
@@ -45,7 +39,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Which runs."""
     parser.add_argument("task", choices=TASKS)
     parser.add_argument("data", type=Path, help="has NAME-train and NAME-test, as CSV or JSON Lines")
-    parser.add_argument("--sides", nargs="+", choices=[*OURS, *TRL], default=["rayflow", *TRL])
+    parser.add_argument("--sides", nargs="+", choices=[*OURS, "trl"], default=["rayflow", "trl"])
+    parser.add_argument("--padded", action="store_true", help="keep TRL's own collator, which is slower")
     parser.add_argument("--output", type=Path, default=Path("runs/tables"), help="finished sides are kept")
 
 
@@ -54,7 +49,12 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     task, directory = arguments.task, (arguments.output / arguments.task).absolute()
     if not (directory / "run.yaml").exists():
         _prepare(task, arguments.data, directory)
-    found = {side: _side(side, task, directory) for side in arguments.sides}
+    found = {side: _ours(side, task, directory) for side in arguments.sides if side in OURS}
+    if "trl" in arguments.sides:
+        # Both at once: on CPUs that is faster than one after the other with all threads.
+        with ProcessPoolExecutor(len(TRL), multiprocessing.get_context("spawn")) as pool:
+            runs = {side: pool.submit(_theirs, side, task, directory, arguments.padded) for side in TRL}
+        found |= {side: each.result() for side, each in runs.items()}
     if TASKS[task][0] == "banking77":
         found["tf-idf"] = scores(
             task, _tf_idf(*(_rows(directory / f"{each}.jsonl") for each in ("train", "test")))
@@ -80,56 +80,101 @@ def _prepare(task: str, data: Path, directory: Path) -> None:
     _rayflow(directory, "init", "--data=train.jsonl", f"--template={instruction} {{text}}", "--answer=gold")
 
 
-def _side(side: str, task: str, directory: Path) -> dict[str, Any]:
-    seconds, answers, model = (
-        directory / f"{side}.seconds",
-        directory / f"{side}.jsonl",
-        directory / "runs" / side,
+def _ours(side: str, task: str, directory: Path) -> dict[str, Any]:
+    answers, root = directory / f"{side}.jsonl", directory / "runs" / side
+    seconds = _seconds(
+        root, lambda: _rayflow(directory, "run", "run.yaml", f"--set=name={side}", *OURS[side])
     )
-    config = yaml.safe_load((directory / "run.yaml").read_text())
-    if not seconds.exists():
-        if model.exists():
-            raise SystemExit(f"{model} is unfinished, and a resumed run cannot be timed: delete it.")
-        begin = time.monotonic()
-        if side in OURS:
-            _rayflow(directory, "run", "run.yaml", f"--set=name={side}", _LOCAL, *OURS[side])
-        else:
-            with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
-                process.submit(_trl, config, _rows(directory / "train.jsonl"), TRL[side], model).result()
-        seconds.write_text(f"{time.monotonic() - begin:.0f}")
     if not answers.exists():
-        own = [] if side in OURS else [f"--set=model={model}"]
-        source = f"runs/{side if side in OURS else 'rayflow'}"
-        files = "--data=test.jsonl", f"--output={answers}"
-        _rayflow(directory, "generate", source, *files, *own, _LOCAL)
-    found = {"seconds": int(seconds.read_text()), **scores(task, _rows(answers))}
-    if side in TRL:
-        return found
-    summary = json.loads((model / "summary.json").read_text())
-    return found | {"verdict": summary["choice"]["verdict"], "drift": (summary.get("drift") or {}).get("kl")}
+        _rayflow(directory, "generate", str(root), "--data=test.jsonl", f"--output={answers}")
+    summary = json.loads((root / "summary.json").read_text())
+    own = {"verdict": summary["choice"]["verdict"], "drift": (summary.get("drift") or {}).get("kl")}
+    return {"seconds": seconds, **scores(task, _rows(answers)), **own}
 
 
-def _trl(config: dict[str, Any], rows: Rows, learning_rate: float, output: Path) -> None:
+def _theirs(side: str, task: str, directory: Path, padded: bool) -> dict[str, Any]:
+    import torch
+
+    torch.set_num_threads(max(1, torch.get_num_threads() // len(TRL)))
+    answers, model = directory / f"{side}.jsonl", directory / "runs" / side
+    config = yaml.safe_load((directory / "run.yaml").read_text())
+    seconds = _seconds(
+        model, lambda: _trl(config, _rows(directory / "train.jsonl"), TRL[side], model, padded)
+    )
+    if not answers.exists():
+        rows = _respond(config, _rows(directory / "test.jsonl"), model)
+        answers.write_text("".join(json.dumps(row) + "\n" for row in rows))
+    return {"seconds": seconds, **scores(task, _rows(answers))}
+
+
+def _seconds(output: Path, train: Callable[[], None]) -> int:
+    stored = output.parent.with_name(f"{output.name}.seconds")
+    if not stored.exists():
+        if output.exists():
+            raise SystemExit(f"{output} is unfinished, and a resumed run cannot be timed: delete it.")
+        begin = time.monotonic()
+        with contextlib.redirect_stdout(sys.stderr):
+            train()
+        stored.write_text(f"{time.monotonic() - begin:.0f}")
+    return int(stored.read_text())
+
+
+def _prompt(config: dict[str, Any], row: dict[str, Any]) -> list[dict[str, str]]:
+    return [{"role": "user", "content": config["prompts"]["train"]["prompt_template"].format(**row)}]
+
+
+def _respond(config: dict[str, Any], rows: Rows, model: Path) -> Rows:
+    """With plain transformers. Sorted rows need little padding."""
+    from transformers import pipeline
+
+    chat = pipeline("text-generation", str(model))
+    chat.tokenizer.padding_side = "left"
+    rows = sorted(rows, key=lambda row: len(row["text"]))
+    options = {"max_new_tokens": config["sample"]["max_tokens"], "do_sample": False, "batch_size": 30}
+    outputs = chat([_prompt(config, row) for row in rows], return_full_text=False, **options)
+    return [row | {"response": each["generated_text"]} for row, (each,) in zip(rows, outputs, strict=True)]
+
+
+def _trl(config: dict[str, Any], rows: Rows, learning_rate: float, output: Path, padded: bool) -> None:
     """Its defaults, without the two that are slow on a CPU."""
     import torch
     from datasets import Dataset
     from trl import SFTConfig, SFTTrainer
 
     def example(row: dict[str, Any]) -> dict[str, Any]:
-        prompt = config["prompts"]["train"]["prompt_template"].format(**row)
         answer = row["gold"] if isinstance(row["gold"], str) else json.dumps(row["gold"], ensure_ascii=False)
-        return {
-            "prompt": [{"role": "user", "content": prompt}],
-            "completion": [{"role": "assistant", "content": answer}],
-        }
+        return {"prompt": _prompt(config, row), "completion": [{"role": "assistant", "content": answer}]}
 
     on_cpu = {} if torch.cuda.is_available() else {"bf16": False, "gradient_checkpointing": False}
     settings = SFTConfig(
         str(output), learning_rate=learning_rate, num_train_epochs=3, save_strategy="no", **on_cpu
     )
     trainer = SFTTrainer(config["model"], settings, train_dataset=Dataset.from_list(list(map(example, rows))))
+    if not padded:
+        trainer.data_collator = _one_row
     trainer.train()
     trainer.save_model()
+
+
+def _one_row(examples: Rows) -> dict[str, Any]:
+    """A collator for TRL that gives the padded batch's gradient: no padding, and the common prefix only once."""
+    import torch
+
+    sequences = [example["input_ids"] for example in examples]
+    size = common_prefix(sequences)
+    row = {"input_ids": sequences[0][:size], "labels": [-100] * size, "position_ids": list(range(size))}
+    owners = [-1] * size
+    for number, example in enumerate(examples):
+        row["input_ids"] += example["input_ids"][size:]
+        row["labels"] += example["labels"][size:]
+        row["position_ids"] += range(size, len(example["input_ids"]))
+        owners += [number] * (len(example["input_ids"]) - size)
+        assert set(example["labels"][: size + 1]) == {-100}, "the prompts must differ before their ends"
+    keys = torch.tensor(owners)
+    sees = ((keys[:, None] == keys) | (keys == -1)).tril()
+    return {name: torch.tensor([values]) for name, values in row.items()} | {
+        "attention_mask": sees[None, None]
+    }
 
 
 def _tf_idf(train: Rows, test: Rows) -> Rows:
