@@ -68,9 +68,15 @@ class Fit:
         return min(0.2, float(f"{rows / self.num_rows:.2g}"))
 
     @property
+    def is_free_text(self) -> bool:
+        """It gets less training: a model that memorizes references stops copying facts from the prompt."""
+        return self.reward is not None and self.reward["kind"] == "chrf"
+
+    @property
     def num_epochs(self) -> int:
-        """Enough for a few thousand examples, and four at most."""
-        return max(1, min(4, round(10_000 / self.num_rows)))
+        """Enough for a few thousand examples."""
+        most = 3 if self.is_free_text else 4
+        return max(1, min(most, round(10_000 / self.num_rows)))
 
 
 def fitted(table: Table, reward: str | None, folder: Path) -> Fit:

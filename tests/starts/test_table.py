@@ -141,6 +141,14 @@ def test_each_kind_of_answer_gets_a_reward_that_gives_the_trained_text_full_mark
         assert row.question.partition("\n\nReply with")[0].endswith("?")
 
 
+@pytest.mark.parametrize(
+    ("answer", "training"), [("Team {}", (4, 2e-4)), ("The inn number {} is near the river.", (3, 5e-5))]
+)
+def test_free_text_gets_less_training(answer, training):
+    _, config = initialized(map(answer.format, range(60)))
+    assert (config.train.num_epochs, config.train.learning_rate) == training
+
+
 def test_the_labels_are_those_of_the_whole_column():
     output, config = initialized(["Billing"] * 3000 + ["Billing."] + ["IT"] * 3000 + ["Shipping"] * 50, "csv")
     assert "one of: Billing, IT, Shipping." in output and config.reward.ignore_punctuation
