@@ -58,6 +58,7 @@ class Fit:
     num_rows: int = 0
     reward: dict[str, Any] | None = None
     max_tokens: int | None = None
+    has_labels: bool = False
     suggested_template: str | None = None
     told: list[str] = field(default_factory=list)
 
@@ -69,8 +70,15 @@ class Fit:
 
     @property
     def is_free_text(self) -> bool:
-        """It gets less training: a model that memorizes references stops copying facts from the prompt."""
+        """Whether many responses can be right."""
         return self.reward is not None and self.reward["kind"] == "chrf"
+
+    @property
+    def learning_rate(self) -> str:
+        """Highest for labels. Other answers copy from the prompt, which a model unlearns when it memorizes them."""
+        if self.is_free_text:
+            return "5.0e-5"
+        return "2.0e-4" if self.has_labels else "1.0e-4"
 
     @property
     def num_epochs(self) -> int:
@@ -126,6 +134,7 @@ def _fit_answers(fit: Fit, column: str, answers: Answers, reward: str | None) ->
         return
     if fit.reward["kind"] == "exact" and is_list_in_text:
         fit.reward["list_in_text"] = "alternatives"
+    fit.has_labels = bool(answers.labels) and not answers.are_mostly("object")
     fit.max_tokens = answers.longest + 8  # with room for the end of the turn
     template = fit.source.get("prompt_template", "{question}")
     if not all(_names(template, label) for label in task.labels):

@@ -142,10 +142,17 @@ def test_each_kind_of_answer_gets_a_reward_that_gives_the_trained_text_full_mark
 
 
 @pytest.mark.parametrize(
-    ("answer", "training"), [("Team {}", (4, 2e-4)), ("The inn number {} is near the river.", (3, 5e-5))]
+    ("answer", "training"),
+    [
+        (lambda n: f"Team {n % 3}", (4, 2e-4)),
+        (lambda n: json.dumps({"team": n % 3}), (4, 1e-4)),
+        ("ls -l day{}".format, (4, 1e-4)),
+        ("The inn number {} is near the river.".format, (3, 5e-5)),
+    ],
+    ids=["labels", "objects", "commands", "free text"],
 )
-def test_free_text_gets_less_training(answer, training):
-    _, config = initialized(map(answer.format, range(60)))
+def test_answers_that_copy_from_the_prompt_get_less_training(answer, training):
+    _, config = initialized(map(answer, range(60)))
     assert (config.train.num_epochs, config.train.learning_rate) == training
 
 
