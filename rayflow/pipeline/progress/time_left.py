@@ -114,6 +114,8 @@ class RateMeter:
             return 0.0, False
         least = total.tokens / self._max_tokens
         finished, (running, so_far) = total.sequences_finished, _running(total)
+        if not finished and so_far < 1:
+            return 0.0, False  # the time so far is prefill, and would give a bound hundreds of times too high
         if not total.finished_tokens or finished < _ENOUGH_FINISHED * running:
             return least / self._sequences, True
         # The sequences that end first are the short ones, so the running ones need a length of their own.

@@ -112,6 +112,16 @@ def test_lines_come_long_before_the_first_shard(monkeypatch: pytest.MonkeyPatch)
     assert (read.seconds_left, read.tokens_per_second) == pytest.approx((shown.seconds_left, 512), rel=0.02)
 
 
+def test_no_time_is_given_during_the_first_prefill() -> None:
+    def left(tokens: int) -> float | None:
+        done = Activity(rows_started=256, sequences_started=256, tokens=tokens, seconds=30.0)
+        meter = RateMeter(sequences=1, max_tokens=24)
+        return meter.estimate(PoolActivity().with_worker(done), 256, 0, now=30).seconds_left
+
+    assert left(4) is None
+    assert left(512) == pytest.approx(11 * 30)
+
+
 def test_a_stall_makes_the_time_longer() -> None:
     def left(seconds: float) -> float:
         done = Activity(rows_started=8, rows_finished=4, seconds=seconds, seconds_at_last_row=10)
