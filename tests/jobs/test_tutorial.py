@@ -53,7 +53,8 @@ def plan_of(name: str) -> str:
 
 
 def estimates_in(plan: str) -> str:
-    return plan[plan.index("Learning rate search:") :]
+    """Without the stages that take less than a GPU hour."""
+    return re.sub(r"(?m)^.* under 1 +under 1\n", "", plan[plan.index("Learning rate search:") :])
 
 
 def shown(name: str) -> re.Pattern[str]:
