@@ -16,6 +16,8 @@ from rayflow.runtime.activity import Activity
 
 _ENOUGH_FINISHED = 0.1
 """Finished sequences for each running one, from which on their lengths say something about the others."""
+_PREFILL_TOKENS = 4
+"""While running sequences are shorter and others wait, the time has gone to prefill, and gives a bound of days."""
 _GROWTH = 4
 """A running sequence is expected to reach this multiple of its length; fitted to lognormal lengths."""
 _STRAGGLER = 2
@@ -114,9 +116,9 @@ class RateMeter:
             return 0.0, False
         least = total.tokens / self._max_tokens
         finished, (running, so_far) = total.sequences_finished, _running(total)
-        if not finished and so_far < 1:
-            return 0.0, False  # the time so far is prefill, and would give a bound hundreds of times too high
         if not total.finished_tokens or finished < _ENOUGH_FINISHED * running:
+            if so_far < _PREFILL_TOKENS and total.sequences_started < total.rows_started * self._sequences:
+                return 0.0, False
             return least / self._sequences, True
         # The sequences that end first are the short ones, so the running ones need a length of their own.
         expected = min(_GROWTH * so_far, (so_far + self._max_tokens) / 2)

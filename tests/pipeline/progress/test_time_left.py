@@ -113,13 +113,14 @@ def test_lines_come_long_before_the_first_shard(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_no_time_is_given_during_the_first_prefill() -> None:
-    def left(tokens: int) -> float | None:
-        done = Activity(rows_started=256, sequences_started=256, tokens=tokens, seconds=30.0)
+    def left(started: int, tokens: int) -> float | None:
+        done = Activity(rows_started=256, sequences_started=started, tokens=tokens, seconds=30.0)
         meter = RateMeter(sequences=1, max_tokens=24)
         return meter.estimate(PoolActivity().with_worker(done), 256, 0, now=30).seconds_left
 
-    assert left(4) is None
-    assert left(512) == pytest.approx(11 * 30)
+    assert left(4, 4) is None and left(200, 360) is None
+    assert left(256, 512) == pytest.approx(11 * 30)
+    assert left(128, 1024) == pytest.approx(5 * 30)
 
 
 def test_a_stall_makes_the_time_longer() -> None:
