@@ -53,8 +53,9 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     if "trl" in arguments.sides:
         # Both at once: on CPUs that is faster than one after the other with all threads.
         with ProcessPoolExecutor(len(TRL), multiprocessing.get_context("spawn")) as pool:
-            runs = {side: pool.submit(_theirs, side, task, directory, arguments.padded) for side in TRL}
-        found |= {side: each.result() for side, each in runs.items()}
+            runs = {side: pool.submit(_theirs, side, directory, arguments.padded) for side in TRL}
+        for side, each in runs.items():
+            found[side] = {"seconds": each.result(), **_tested(side, task, directory, is_run=False)}
     if TASKS[task][0] == "banking77":
         found["tf-idf"] = scores(
             task, _tf_idf(*(_rows(directory / f"{each}.jsonl") for each in ("train", "test")))
@@ -81,30 +82,40 @@ def _prepare(task: str, data: Path, directory: Path) -> None:
 
 
 def _ours(side: str, task: str, directory: Path) -> dict[str, Any]:
-    answers, root = directory / f"{side}.jsonl", directory / "runs" / side
+    root = directory / "runs" / side
     seconds = _seconds(
         root, lambda: _rayflow(directory, "run", "run.yaml", f"--set=name={side}", *OURS[side])
     )
-    if not answers.exists():
-        _rayflow(directory, "generate", str(root), "--data=test.jsonl", f"--output={answers}")
     summary = json.loads((root / "summary.json").read_text())
     own = {"verdict": summary["choice"]["verdict"], "drift": (summary.get("drift") or {}).get("kl")}
-    return {"seconds": seconds, **scores(task, _rows(answers)), **own}
+    return {"seconds": seconds, **_tested(side, task, directory, is_run=True), **own}
 
 
-def _theirs(side: str, task: str, directory: Path, padded: bool) -> dict[str, Any]:
+def _theirs(side: str, directory: Path, padded: bool) -> int:
     import torch
 
     torch.set_num_threads(max(1, torch.get_num_threads() // len(TRL)))
-    answers, model = directory / f"{side}.jsonl", directory / "runs" / side
-    config = yaml.safe_load((directory / "run.yaml").read_text())
-    seconds = _seconds(
-        model, lambda: _trl(config, _rows(directory / "train.jsonl"), TRL[side], model, padded)
-    )
+    model, rows = directory / "runs" / side, _rows(directory / "train.jsonl")
+    return _seconds(model, lambda: _trl(_config(directory), rows, TRL[side], model, padded))
+
+
+def _tested(side: str, task: str, directory: Path, is_run: bool) -> dict[str, float]:
+    """A run knows its prompt and its engine. A plain model is given the same ones."""
+    answers, config = directory / f"{side}.jsonl", _config(directory)
+    settings = {
+        "prompts.prompt_template": config["prompts"]["train"]["prompt_template"],
+        "prompts.chat": True,
+        "sample.max_tokens": config["sample"]["max_tokens"],
+        "sample.engine": config["sample"]["engine"],
+    }
+    options = [] if is_run else [f"--set={key}={json.dumps(value)}" for key, value in settings.items()]
     if not answers.exists():
-        rows = _respond(config, _rows(directory / "test.jsonl"), model)
-        answers.write_text("".join(json.dumps(row) + "\n" for row in rows))
-    return {"seconds": seconds, **scores(task, _rows(answers))}
+        _rayflow(directory, "generate", f"runs/{side}", "--data=test.jsonl", f"--output={answers}", *options)
+    return scores(task, _rows(answers))
+
+
+def _config(directory: Path) -> dict[str, Any]:
+    return yaml.safe_load((directory / "run.yaml").read_text())
 
 
 def _seconds(output: Path, train: Callable[[], None]) -> int:
@@ -121,18 +132,6 @@ def _seconds(output: Path, train: Callable[[], None]) -> int:
 
 def _prompt(config: dict[str, Any], row: dict[str, Any]) -> list[dict[str, str]]:
     return [{"role": "user", "content": config["prompts"]["train"]["prompt_template"].format(**row)}]
-
-
-def _respond(config: dict[str, Any], rows: Rows, model: Path) -> Rows:
-    """With plain transformers. Sorted rows need little padding."""
-    from transformers import pipeline
-
-    chat = pipeline("text-generation", str(model))
-    chat.tokenizer.padding_side = "left"
-    rows = sorted(rows, key=lambda row: len(row["text"]))
-    options = {"max_new_tokens": config["sample"]["max_tokens"], "do_sample": False, "batch_size": 30}
-    outputs = chat([_prompt(config, row) for row in rows], return_full_text=False, **options)
-    return [row | {"response": each["generated_text"]} for row, (each,) in zip(rows, outputs, strict=True)]
 
 
 def _trl(config: dict[str, Any], rows: Rows, learning_rate: float, output: Path, padded: bool) -> None:
