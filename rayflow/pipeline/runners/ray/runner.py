@@ -347,8 +347,12 @@ def crowded(workers: Sequence[ShardWorker], num_cpus: float, num_nodes: int) -> 
     if taken + spare <= num_cpus:
         return ""
     asked = ", ".join(f"{name} {pool.fewest_workers} x {pool.num_cpus:g}" for name, pool in pools.items())
+    advice = (
+        f"Keep {spare:g} free, for tasks and for replacements of lost workers"
+        if spare
+        else "Some workers cannot start until others end"
+    )
     return (
-        f"the pools of this step request {taken:g} of the cluster's {num_cpus:g} CPUs ({asked}). Keep {spare:g} "
-        "free, for tasks and for replacements of lost workers: lower num_workers or num_cpus in the compute "
-        "block."
+        f"the pools of this step request {taken:g} of the cluster's {num_cpus:g} CPUs ({asked}). {advice}: "
+        "lower num_workers or num_cpus in the compute block."
     )

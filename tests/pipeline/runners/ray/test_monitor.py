@@ -136,3 +136,4 @@ def test_pools_that_leave_no_cpu_are_named() -> None:
     full = workers({"num_workers": 3, "num_cpus": 1}, {"num_cpus": 1})
     assert "sample 3 x 1, score 1 x 1). Keep 0.25 free" in crowded(full, num_cpus=4, num_nodes=1)
     assert crowded(full, num_cpus=5, num_nodes=2) == ""
+    assert "Some workers cannot start until others end" in crowded(full[:2], num_cpus=3, num_nodes=1)
