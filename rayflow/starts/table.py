@@ -134,7 +134,7 @@ def _fit_answers(fit: Fit, column: str, answers: Answers, reward: str | None) ->
         return
     if fit.reward["kind"] == "exact" and is_list_in_text:
         fit.reward["list_in_text"] = "alternatives"
-    fit.has_labels = bool(answers.labels) and not answers.are_mostly("object")
+    fit.has_labels = task.has_labels
     fit.max_tokens = answers.longest + 8  # with room for the end of the turn
     template = fit.source.get("prompt_template", "{question}")
     if not all(_names(template, label) for label in task.labels):

@@ -74,11 +74,13 @@ class Task:
         description: follows "The answers are".
         reward: its settings, without the column.
         labels: those that the prompt lists. The starting model could not know them.
+        has_labels: the answers are a closed set, even if it is too large to list.
     """
 
     description: str
     reward: dict[str, Any]
     labels: tuple[str, ...] = ()
+    has_labels: bool = False
 
 
 def task_of(answers: Answers) -> Task:
@@ -96,8 +98,9 @@ def task_of(answers: Answers) -> Task:
             return Task(
                 f"{told} They are too many to list in each prompt, so the starting model cannot know them.",
                 exact,
+                has_labels=True,
             )
-        return Task(told, exact, tuple(sorted(labels)))
+        return Task(told, exact, tuple(sorted(labels)), has_labels=True)
     if answers.are_mostly("code"):
         return Task(
             f"commands or code. Only the exact text counts, with its case and punctuation.{alternatives}",
