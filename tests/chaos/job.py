@@ -33,8 +33,13 @@ NUM_PROMPTS = 16
 NUM_CANDIDATES = 4
 LATENCY_S = 0.4
 
-RAY = {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "0" * 64, "RAY_prestart_worker_first_driver": "0"}
-"""Of these tests' own clusters; without processes that wait for tasks which never come."""
+RAY = {
+    "RAY_AUTH_MODE": "token",
+    "RAY_AUTH_TOKEN": "0" * 64,
+    "RAY_prestart_worker_first_driver": "0",
+    "RAY_worker_niceness": "0",
+}
+"""Of these tests' own clusters: no process waits for tasks which never come, or starves beside another test."""
 
 
 def slow_cheerful(prompt: str, response: str) -> float:
@@ -67,7 +72,8 @@ def settings(folder: Path, name: str) -> dict:
             "shard_size": 1,
             "sample": {**pool, "num_workers": 2},
             "score": {**pool, "num_workers": 1},
-            "transform": {"num_cpus": 0.25},
+            # Ray starts a process for each task that fits, and each imports for seconds.
+            "transform": {"num_cpus": 1},
         },
     }
 

@@ -46,30 +46,17 @@ def undisturbed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
     return found
 
 
-def check_data(fault: str, seed: int, folder: Path, home: Path, undisturbed: dict[str, str]) -> None:
-    """Disturb a run up to the pairs, and compare what it stored."""
-    given = settings(folder, f"{fault}-{seed}")
+@pytest.mark.chaos
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("fault", DATA_FAULTS)
+def test_a_kill_costs_no_row_and_changes_no_byte(
+    fault: str, seed: int, tmp_path: Path, home: Path, undisturbed: dict[str, str]
+) -> None:
+    given = settings(tmp_path, f"{fault}-{seed}")
     given["compute"]["runner"] = "local" if fault == "local-driver" else "ray"
     trial = Trial(fault, seed, Job.of(given, home))
     trial.run()
     assert digests(trial.job.config.root) == undisturbed, trial.story()
-
-
-@pytest.mark.chaos
-@pytest.mark.parametrize("fault", ["engine", "sampler", "driver", "raylet"], ids="{}-0".format)
-def test_a_kill_costs_no_row_and_changes_no_byte(
-    fault: str, tmp_path: Path, home: Path, undisturbed: dict[str, str]
-) -> None:
-    check_data(fault, 0, tmp_path, home, undisturbed)
-
-
-@pytest.mark.chaos
-@pytest.mark.parametrize("seed", range(1, 5))
-@pytest.mark.parametrize("fault", DATA_FAULTS)
-def test_kills_at_other_moments_neither(
-    fault: str, seed: int, tmp_path: Path, home: Path, undisturbed: dict[str, str]
-) -> None:
-    check_data(fault, seed, tmp_path, home, undisturbed)
 
 
 @pytest.mark.chaos
@@ -166,6 +153,7 @@ def test_a_killed_vllm_is_replaced_and_draws_the_same(tmp_path: Path, home: Path
         engine = {"kind": "vllm", "dtype": "float32", "max_model_len": 512, "kv_cache_gib": 0.25}
         given["sample"] |= {"engine": engine, "max_tokens": 128}
         given["compute"] |= {"sample": {"num_workers": 1, "num_cpus": 1}, "resident_workers": False}
+        given["compute"]["transform"] = {"num_cpus": 0.5}  # fits beside the sampler on two cores
         job = Job.of(given, home)
         trial = Trial("vllm", 0, job)
         if name == "undisturbed":

@@ -19,7 +19,7 @@ from tests.chaos.test_chaos import (  # noqa: F401
     undisturbed,
     undisturbed_training,
 )
-from tests.chaos.trial import steps
+from tests.chaos.trial import WAIT_S, steps
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def test_a_run_that_is_told_to_stop_ends_in_order(
     job = Job.of(given, home, whole=True)
     try:
         process = job.start()
-        until = time.monotonic() + 120
+        until = time.monotonic() + WAIT_S
         while job.done("sample") < 4:
             assert process.poll() is None and time.monotonic() < until, job.output.read_text()
             time.sleep(0.02)
@@ -69,7 +69,7 @@ def test_a_run_that_is_told_to_stop_ends_in_order(
         assert 4 <= done < 16
         for index in job.artifact("sample").shards.committed():
             assert job.artifact("sample").shards.damage(index) == ""
-        assert Job.of(given, home).start().wait(120) == 0
+        assert Job.of(given, home).start().wait(WAIT_S) == 0, job.output.read_text()
         assert digests(job.config.root) == undisturbed
     finally:
         job.end()
@@ -89,7 +89,7 @@ def test_training_that_is_told_to_stop_ends_in_order(
     job = Job.of(training_settings(tmp_path, "stopped", tiny_model), home, whole=True)
     try:
         process = job.start()
-        until = time.monotonic() + 240
+        until = time.monotonic() + WAIT_S
         while steps(job) < 5:
             assert process.poll() is None and time.monotonic() < until, job.output.read_text()
             time.sleep(0.02)
@@ -97,7 +97,7 @@ def test_training_that_is_told_to_stop_ends_in_order(
         assert process.wait(90) == 128 + number, job.output.read_text()
         said = job.output.read_text()
         assert "Stopped. Finished work is kept" in said and "Traceback" not in said
-        assert job.start().wait(240) == 0, job.output.read_text()
+        assert job.start().wait(WAIT_S) == 0, job.output.read_text()
         assert trained(job.config.root) == undisturbed_training
     finally:
         job.end()
@@ -114,7 +114,7 @@ def test_where_every_checkpoint_is_damaged_training_begins_anew_and_says_so(
     job = Job.of(training_settings(tmp_path, "damaged", tiny_model), home, whole=True)
     try:
         process = job.start()
-        until = time.monotonic() + 240
+        until = time.monotonic() + WAIT_S
         while steps(job) < 8:
             assert process.poll() is None and time.monotonic() < until, job.output.read_text()
             time.sleep(0.02)
@@ -128,7 +128,7 @@ def test_where_every_checkpoint_is_damaged_training_begins_anew_and_says_so(
             content = bytearray(path.read_bytes())
             content[len(content) // 2] ^= 1
             path.write_bytes(content)
-        assert job.start().wait(240) == 0, job.output.read_text()
+        assert job.start().wait(WAIT_S) == 0, job.output.read_text()
         assert trained(job.config.root) == undisturbed_training
         logs = "".join(path.read_text() for path in (folder / "logs").glob("*.log"))
         assert "resuming from an earlier one" in logs
