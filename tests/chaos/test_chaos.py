@@ -77,7 +77,8 @@ def test_a_machine_that_does_not_come_back_ends_the_run_in_words(
     tmp_path: Path, home: Path, undisturbed: dict[str, str]
 ) -> None:
     given = settings(tmp_path, "stall-0")
-    given["compute"] |= {"sample": {"num_workers": 1, "num_cpus": 3}, "stall_minutes": 0.3}
+    # The limit also holds while the actors start, which takes half a minute beside another test.
+    given["compute"] |= {"sample": {"num_workers": 1, "num_cpus": 3}, "stall_minutes": 1.5}
     trial = Trial("stall", 0, Job.of(given, home, whole=True))
     trial.run()
     assert digests(trial.job.config.root) == undisturbed, trial.story()

@@ -196,7 +196,7 @@ def stall(trial: Trial) -> None:
         lose(trial, raylet)
         assert process.wait(WAIT_S) == 1, "the run did not end with an error"
     said = trial.job.output.read_text()
-    assert "nothing was finished for 0.3 minutes" in said, "the error does not say what happened"
+    assert "nothing was finished for 1.5 minutes" in said, "the error does not say what happened"
     (state,) = (trial.job.config.root / "logs").glob("stall-*.txt")
     assert "DEAD" in state.read_text() and "shards pending" in state.read_text()
     trial.job.whole = False
