@@ -38,6 +38,8 @@ class Notes:
     folder: str
     pool: PoolOptions
     seconds: float
+    alone_until: float = 0.0
+    """A worker without company finishes nothing before this time: on a busy machine the next one comes late."""
     name: str = "notes"
     actor: bool = True
     only_waits: bool = False
@@ -63,6 +65,9 @@ class Notes:
         begin = time.time()
         import asyncio
 
+        Path(self.folder, f"{os.getpid()}.worker").touch()
+        while time.time() < self.alone_until and len(list(Path(self.folder).glob("*.worker"))) == 1:
+            await asyncio.sleep(0.1)
         await asyncio.sleep(self.seconds)
         note = {
             "worker": os.getpid(),
@@ -81,7 +86,7 @@ def run(folder: str, pool: str, seconds: float) -> None:
     ray.init(
         "local", num_cpus=8, num_gpus=4, include_dashboard=False, log_to_driver=False, logging_level="ERROR"
     )
-    worker = Notes(folder, PoolOptions.model_validate_json(pool), seconds)
+    worker = Notes(folder, PoolOptions.model_validate_json(pool), seconds, alone_until=time.time() + 120)
     run_stream([worker], range(NUM_SHARDS), StreamOptions(Path(folder) / "logs"), lambda: None)
 
 
@@ -114,7 +119,6 @@ def workers(notes: list[dict]) -> set[int]:
 @pytest.mark.parametrize("in_flight", [1, 3])
 def test_a_pool_grows_while_shards_wait_and_never_beyond_its_limit(tmp_path, ray_home, in_flight):
     pool = PoolOptions(num_workers=WorkerRange(min=1, max=3), num_cpus=1, in_flight=in_flight)
-    # One worker alone is at it for 12 s: on a busy machine the next one takes as many as five to come.
     notes = notes_of(pool, tmp_path, ray_home, seconds=0.5 * in_flight)
     assert 1 < len(workers(notes)) <= 3
     first = min(notes, key=lambda note: note["span"][0])
