@@ -57,7 +57,7 @@ spec:
             type: RuntimeDefault
         containers:
         - name: ray-head
-          image: registry.example.com/rayflow:0.5.0-gpu
+          image: registry.example.com/rayflow:0.6.0-gpu
           env:
           - name: HF_HOME
             value: /shared/huggingface
@@ -129,7 +129,7 @@ spec:
             type: RuntimeDefault
         containers:
         - name: ray-worker
-          image: registry.example.com/rayflow:0.5.0-gpu
+          image: registry.example.com/rayflow:0.6.0-gpu
           env:
           - name: HF_HOME
             value: /shared/huggingface
@@ -207,7 +207,7 @@ spec:
             type: RuntimeDefault
         containers:
         - name: ray-worker
-          image: registry.example.com/rayflow:0.5.0-gpu
+          image: registry.example.com/rayflow:0.6.0-gpu
           env:
           - name: HF_HOME
             value: /shared/huggingface
@@ -285,7 +285,7 @@ spec:
             type: RuntimeDefault
         containers:
         - name: ray-worker
-          image: registry.example.com/rayflow:0.5.0-gpu
+          image: registry.example.com/rayflow:0.6.0-gpu
           env:
           - name: HF_HOME
             value: /shared/huggingface

@@ -43,7 +43,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: ray-job-submitter
-        image: registry.example.com/rayflow:0.5.0-gpu
+        image: registry.example.com/rayflow:0.6.0-gpu
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -100,7 +100,7 @@ spec:
               type: RuntimeDefault
           containers:
           - name: ray-head
-            image: registry.example.com/rayflow:0.5.0-gpu
+            image: registry.example.com/rayflow:0.6.0-gpu
             env:
             - name: HF_HOME
               value: /shared/huggingface
@@ -172,7 +172,7 @@ spec:
               type: RuntimeDefault
           containers:
           - name: ray-worker
-            image: registry.example.com/rayflow:0.5.0-gpu
+            image: registry.example.com/rayflow:0.6.0-gpu
             env:
             - name: HF_HOME
               value: /shared/huggingface
@@ -250,7 +250,7 @@ spec:
               type: RuntimeDefault
           containers:
           - name: ray-worker
-            image: registry.example.com/rayflow:0.5.0-gpu
+            image: registry.example.com/rayflow:0.6.0-gpu
             env:
             - name: HF_HOME
               value: /shared/huggingface
@@ -328,7 +328,7 @@ spec:
               type: RuntimeDefault
           containers:
           - name: ray-worker
-            image: registry.example.com/rayflow:0.5.0-gpu
+            image: registry.example.com/rayflow:0.6.0-gpu
             env:
             - name: HF_HOME
               value: /shared/huggingface

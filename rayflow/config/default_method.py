@@ -2,7 +2,7 @@
 
 reward      loss                select                          pair
 any         pairs               rejection                       first_round
-any         sft_dpo             rejection, beta auto            first_round, ties kept
+any         sft_dpo             rejection, beta auto            first_round, good ties kept
 any         others              rejection                       none
 verifier    pairs               all                             right_wrong
 verifier    imitates            top_k of 4, min_reward 1        none
@@ -22,8 +22,6 @@ from rayflow.core.outcomes import RIGHT_REWARD
 from rayflow.core.registry import resolve
 from rayflow.errors import ConfigError
 from rayflow.losses.base import needs
-from rayflow.losses.imitation import imitates_best
-from rayflow.losses.sft_dpo import SftDpo
 from rayflow.rewards.base import reward_needs
 from rayflow.training.options import TrainOptions
 
@@ -42,7 +40,7 @@ def default_method(data: dict[str, Any]) -> dict[str, Any]:
     wanted = None if loss is None else needs(loss)
     paired = wanted is None or wanted.unit == "pairs"
     if wanted is not None and _is_verifier(data.get("reward")):
-        right_only = {"min_reward": RIGHT_REWARD} if wanted.imitates or imitates_best(loss) else {}
+        right_only = {"min_reward": RIGHT_REWARD} if wanted.imitates or wanted.imitates_chosen else {}
         if paired:
             pair = _with_default("pairing", pair, {"kind": "right_wrong", **right_only})
         elif wanted.imitates:
@@ -50,7 +48,7 @@ def default_method(data: dict[str, Any]) -> dict[str, Any]:
             select = _with_default("selection", select, {"kind": "top_k", "num_accepted": count})
         if _kind(pair) != "right_wrong" and not _kind(data.get("select")) and isinstance(select, dict | None):
             select = right_only | (select or {})
-    elif isinstance(loss, SftDpo):
+    elif wanted is not None and paired and wanted.mostly_imitates:
         select = _with_default("selection", select, {"kind": "rejection", "beta": "auto"})
         # A judge's best ratings often tie, and those responses are still worth imitating.
         pair = _with_default("pairing", pair, {"kind": "first_round", "ties": "random"})

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Annotated, Any, Literal
 
+from packaging.version import Version
 from pydantic import (
     AfterValidator,
     BeforeValidator,
@@ -44,6 +45,7 @@ from rayflow.models.vllm.lora import why_not_served
 from rayflow.notifications.options import NotifyOptions
 from rayflow.pairing.limits import PairLimits
 from rayflow.sources.options import PromptSource
+from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, as_place, is_url
 from rayflow.training.options import LimitOptions, TrainOptions
 
@@ -419,6 +421,11 @@ class JobConfig(Options):
     def root(self) -> Place:
         """The run's folder."""
         return as_place(self.runs_dir).expanduser().absolute() / self.name
+
+    def began_before(self, version: str) -> bool:
+        """Whether an earlier version of rayflow has started the run in this directory."""
+        marker = self.root / "run.json"
+        return marker.exists() and Version(read_json(marker)["version"]) < Version(version)
 
     def to_yaml(self) -> str:
         """The resolved configuration, every default written out."""

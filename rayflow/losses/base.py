@@ -92,6 +92,10 @@ class Loss(Protocol):
             data with pairs it gets the preferred ones.
         imitates: learns to say whatever it gets, so that it gets no response without an answer. By default a loss does
             that does not learn from rejected ones.
+        imitates_chosen: has a likelihood term on each pair's chosen response, or on each group's best one. By default
+            it then gets no wrong answer as chosen, and no tie of two poor responses.
+        mostly_imitates: that term outweighs the others. The loss then gets the default selection and pairing of
+            `sft_dpo`, and the learning rates of SFT.
         separable: its items add up to terms that each read the log-probabilities of one pair or of one response. A
             large group is then split between its pairs, and over workers, without being read twice. The loss still gets
             whole groups; the log-probabilities of the other parts are constants then. By default it is not. A
@@ -128,6 +132,8 @@ class Needs:
     separable: bool = False
     unit: str | None = None
     part_units: Mapping[str, str] | None = None
+    imitates_chosen: bool = False
+    mostly_imitates: bool = False
 
     @property
     def scores(self) -> bool:
@@ -147,6 +153,8 @@ class _Declaration:
     uses_quantiles: bool = False
     uses_rejected: bool | None = None
     imitates: bool | None = None
+    imitates_chosen: bool = False
+    mostly_imitates: bool = False
     separable: bool = False
     part_units: Mapping[str, str] | None = None
 
@@ -168,6 +176,8 @@ def needs(loss: Loss) -> Needs:
         rejected=rejected,
         imitates=not rejected if own.imitates is None else own.imitates,
         separable=own.separable and not _inherits(loss, "separable"),
+        imitates_chosen=own.imitates_chosen or own.mostly_imitates,
+        mostly_imitates=own.mostly_imitates,
         unit=own.unit,
         part_units=own.part_units,
     )

@@ -35,6 +35,7 @@ class ChosenLikelihood:
     uses_rewards = False
     uses_targets = False
     uses_unpaired = False
+    imitates_chosen = True
     separable = True
 
     def __init__(self, options: Config) -> None:

@@ -31,6 +31,7 @@ class Rrhf:
     uses_rewards = True
     uses_targets = False
     uses_unpaired = True
+    imitates_chosen = True
 
     def __init__(self, options: Config) -> None:
         pass

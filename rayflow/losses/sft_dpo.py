@@ -39,6 +39,8 @@ class SftDpo(DpoPerToken):
     uses_rewards = False
     uses_targets = False
     uses_unpaired = False
+    imitates_chosen = True
+    mostly_imitates = True
     separable = True
 
     def __init__(self, options: Config) -> None:

@@ -87,6 +87,7 @@ class WeightedSum:
         self.uses_quantiles = any(each.quantiles for each in read)
         self.uses_rejected = any(each.rejected for each in read)
         self.imitates = any(each.imitates for each in read)
+        self.imitates_chosen = any(each.imitates_chosen for each in read)
         self.uses_targets = any(each.targets for each in read)
         self.uses_unpaired = any(each.unpaired for each in read)
         self.separable = all(each.separable for each in read)

@@ -82,3 +82,13 @@ def label(
         for_second = np.where(tied, 0.5, for_second > 0.5)
     swap = rng.random(len(pairs)) < for_second
     return np.where(swap[:, None], pairs[:, ::-1], pairs).astype(np.int32), tied
+
+
+def without_poor_ties(pairs: np.ndarray, rewards: np.ndarray) -> np.ndarray:
+    """The pairs [p, 2] that a loss may imitate: a tie stays only above the mean of all candidates' rewards [n].
+
+    The lowest reward would not do as the bar, since one truncated response lowers it.
+    """
+    chosen, rejected = rewards[pairs].T
+    # Differences, because the mean of equal numbers can be rounded below them.
+    return pairs[(chosen != rejected) | ((chosen[:, None] - rewards).sum(axis=1) > 0)]

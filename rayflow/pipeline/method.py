@@ -12,7 +12,6 @@ from rayflow.core.options import KindOptions, build
 from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Example, GivenPrompt, LabelledExample, Prompt
 from rayflow.losses.base import Loss, needs
-from rayflow.losses.imitation import imitates_best
 from rayflow.pairing.base import pairing_needs
 from rayflow.rewards.base import RewardNeeds, reward_needs
 from rayflow.rewards.by_task import ByTaskReward
@@ -66,7 +65,7 @@ class Method:
         self.needs_range, self.needs_beta = selection.needs_range, selection.needs_beta
         self.num_resamples = selection.max_resamples if selection.shortfall == "resample" else 0
         self.min_reward = min_reward_of(config.select)
-        self.imitates_best = imitates_best(self.loss)
+        self.imitates_best = self.needs.imitates_chosen
         self.by_task = self.reward_needs.task_of is not None
         self.verified_tasks = _verified_tasks(config.reward, self.reward_needs)
         floors = self.min_reward, pairing.min_chosen_reward if self.unit == "pairs" else None

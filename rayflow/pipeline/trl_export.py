@@ -79,14 +79,24 @@ def trl_pair(group: Mapping[str, Any], chosen: int, rejected: int) -> dict[str, 
     return pair
 
 
-def trl_rows(artifacts: dict[str, Artifact], chat: ChatOptions = AS_GIVEN) -> Iterator[list[dict[str, Any]]]:
-    """All pairs of a run, one shard at a time; `chat` is the run's."""
+def trl_rows(
+    artifacts: dict[str, Artifact], chat: ChatOptions = AS_GIVEN, keeps_ties: bool = False
+) -> Iterator[list[dict[str, Any]]]:
+    """All pairs of a run, one shard at a time; `chat` is the run's.
+
+    A tie has a random label, and is skipped. `keeps_ties` is for a pairing whose labels do not come from the rewards.
+    """
     sources = [artifacts[name] for name in STAGES if name in artifacts]
     columns = view(Group, Scores if "score" in artifacts else None)
     for index in each_shard(sources):
         groups = read_rows(sources, index, columns)
         shown = [as_shown(vars(group), chat) for group in groups]
-        yield [trl_pair(group, int(a), int(b)) for group in shown for a, b in group["pairs"]]
+        yield [
+            trl_pair(group, int(a), int(b))
+            for group in shown
+            for (a, b), margin in zip(group["pairs"], group["margins"], strict=True)
+            if margin != 0 or keeps_ties
+        ]
 
 
 def as_shown(group: Mapping[str, Any], chat: ChatOptions) -> dict[str, Any]:

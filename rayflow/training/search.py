@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from rayflow.core.options import build
 from rayflow.core.verdict_rules import Rule
 from rayflow.losses.base import needs
-from rayflow.losses.sft_dpo import SftDpo
 from rayflow.training.options import TrainOptions
 
 SHORT_STEPS = 32
@@ -75,8 +74,8 @@ def first_rate(options: TrainOptions, num_parameters: float, num_steps: int) -> 
     """Where `auto` begins. The exponents join our rates at 135M parameters with Tulu 3's at 8B and 70B."""
     if options.choose is not None and options.choose.first_rate is not None:
         return options.choose.first_rate
-    loss = build("loss", options.loss)
-    rate, exponent = (7e-5, 0.25) if needs(loss).imitates or isinstance(loss, SftDpo) else (3e-5, 0.5)
+    loss = needs(build("loss", options.loss))
+    rate, exponent = (7e-5, 0.25) if loss.imitates or loss.mostly_imitates else (3e-5, 0.5)
     rate *= (135e6 / num_parameters) ** (1 / 3) * (16 / max(8, num_steps)) ** exponent
     return float(f"{rate * (10 if options.adapter else 1):.0e}")
 

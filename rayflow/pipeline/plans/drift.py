@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from packaging.version import Version
-
 from rayflow.config import PoolOptions, PromptSource, RunConfig
 from rayflow.engines.base import SamplingOptions, engine_needs
 from rayflow.models.loading import Precision
@@ -14,7 +12,6 @@ from rayflow.pipeline.stages.base import Step
 from rayflow.pipeline.stages.drift import BundledPromptStage, KlStage, TopLogprobsStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.sample import SampleStage
-from rayflow.storage.files import read_json
 
 STAY_STAGES = ("stay-prompts", "stay-sample-start", "stay-logprobs")
 _MAX_STAY_PROMPTS = 1024
@@ -61,10 +58,8 @@ def _has_quantized_targets(config: RunConfig) -> bool:
 
     A run from before 0.5.0 keeps its stored ones.
     """
-    adapter, marker = config.train.adapter, config.root / "run.json"
-    if adapter is None or adapter.base != "4bit":
-        return False
-    return not marker.exists() or Version(read_json(marker)["version"]) >= Version("0.5.0")
+    adapter = config.train.adapter
+    return adapter is not None and adapter.base == "4bit" and not config.began_before("0.5.0")
 
 
 def policy_steps(config: RunConfig, model: str, made_by: tuple[str, ...] = ()) -> list[Step]:

@@ -473,6 +473,7 @@ def _pair(config: RunConfig, method: Method) -> PairStage:
         drawn = ("sample",) if texts else ()
         inputs, pool, ranker = (*drawn, *stored, "select"), config.compute.transform, None
     needed = method.unit == "pairs"
+    keeps_ties = getattr(config.pair, "ties", None) == "random" and method.is_scored and ranker is None
     return PairStage(
         name="pair",
         inputs=inputs,
@@ -484,6 +485,7 @@ def _pair(config: RunConfig, method: Method) -> PairStage:
         limits=config.pair_limits,
         needed=needed,
         min_reward=method.min_reward,
+        drops_poor_ties=keeps_ties and method.imitates_best and not config.began_before("0.6.0"),
     )
 
 

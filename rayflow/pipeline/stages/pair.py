@@ -30,7 +30,7 @@ from rayflow.core.seeds import rng
 from rayflow.core.stats import logit
 from rayflow.errors import DataError, RewardError, StageError
 from rayflow.pairing.base import Prefer, ResponseInfo, pairing_needs
-from rayflow.pairing.labels import by_reward
+from rayflow.pairing.labels import by_reward, without_poor_ties
 from rayflow.pairing.limits import PairLimits
 from rayflow.pipeline.stages.base import ShardStage, read_rows, row_failure
 from rayflow.rewards.base import PairwiseReward, close_reward, judged, reward_needs
@@ -65,6 +65,7 @@ class PairStage(ShardStage):
         needed: whether the loss learns from pairs alone; not part of what the pairs are.
         min_reward: pairs whose chosen response has a lower reward are dropped; the selection's identity holds it.
         scores_at: a verifier's scores, from which the error says why there is no pair; None for other rewards.
+        drops_poor_ties: see `without_poor_ties`.
     """
 
     options: KindOptions
@@ -75,6 +76,7 @@ class PairStage(ShardStage):
     needed: bool = False
     min_reward: float | None = None
     scores_at: Artifact | None = None
+    drops_poor_ties: bool = False
 
     @property
     def writes(self) -> type[Row]:
@@ -110,7 +112,8 @@ class PairStage(ShardStage):
         """The rule, its settings, the seed, who labels, and the limits."""
         labels = {} if self.ranker is None else {"labels": self.ranker.identity()}
         limits = {"limits": self.limits.identity()} if self.limits.is_set else {}
-        return {"pair": self.options.identity(), "seed": self.seed, **labels, **limits}
+        ties = {"poor_ties": "dropped"} if self.drops_poor_ties else {}
+        return {"pair": self.options.identity(), "seed": self.seed, **labels, **limits, **ties}
 
     def setup(self) -> None:
         """Build the rule; load the ranker."""
@@ -137,6 +140,8 @@ class PairStage(ShardStage):
             pairs = _checked(self._rule.pair(*arguments) if len(row.accepted) else (), row.accepted)
             if self.min_reward is not None:
                 pairs = pairs[reaches(rewards[pairs[:, 0]], self.min_reward)]
+            if self.drops_poor_ties:
+                pairs = without_poor_ties(pairs, rewards)
             if row.finish_reasons:  # no label, drawn or judged, makes nothing better than an answer
                 pairs = pairs[~never_answered(row.finish_reasons)[pairs[:, 0]]]
         except Exception as error:

@@ -78,7 +78,8 @@ def _has_metadata(table: PreferenceTable, version: int) -> bool:
 def _pairs(row: dict[str, Any]) -> Iterator[dict[str, Any]]:
     origin = {name: row[name] for name in ("prompt_id", "policy", "date")}
     for (chosen, rejected), margin in zip(row["pairs"], row["margins"], strict=True):
-        yield {**trl_pair(row, chosen, rejected), "margin": margin, **origin}
+        if margin != 0:  # a tie's label is random
+            yield {**trl_pair(row, chosen, rejected), "margin": margin, **origin}
 
 
 def _schema(first: dict[str, Any], format: str) -> pa.Schema:

@@ -17,7 +17,7 @@ from rayflow.core.outcomes import TOLERANCE, sum_by_prompt
 from rayflow.core.schema import flat
 from rayflow.report.charts import Histogram, bin_edges, count_in_bins
 
-COLUMNS = ("prompt_id", "responses", "rewards", "num_tokens", "acceptance_rate", "pairs", "attempt")
+COLUMNS = ("prompt_id", "responses", "rewards", "num_tokens", "acceptance_rate", "margins", "attempt")
 FINE = 64
 """Bins per drawn bin, in which distributions are compared."""
 
@@ -50,7 +50,7 @@ class Measures:
         tokens: mean response length.
         acceptance: mean acceptance rate.
         distinct: mean share of different texts among a prompt's candidates.
-        paired: share of the prompts with at least one pair; under a verifier, of those whose rewards differ.
+        paired: share of the prompts with a pair that is no tie; under a verifier, of those whose rewards differ.
     """
 
     rows: int
@@ -111,7 +111,7 @@ def measure(batches: Iterable[pa.RecordBatch], verifier: bool = False) -> Measur
         rewards, sizes = flat(table.column("rewards"))
         # There are more of them than rewards where a further draw could not be scored.
         tokens, responses_each = flat(table.column("num_tokens"))
-        counts = np.array([len(value) for value in table.column("pairs").to_pylist()])
+        margins, counts = flat(table.column("margins"))
         texts = table.column("responses").to_pylist()
         rows, responses, pairs = rows + len(sizes), responses + len(rewards), pairs + int(counts.sum())
         sums["reward"].add(_group_means(rewards, sizes))
@@ -119,8 +119,10 @@ def measure(batches: Iterable[pa.RecordBatch], verifier: bool = False) -> Measur
         sums["all_rewards"].add(rewards)
         sums["acceptance"].add(table.column("acceptance_rate").to_numpy())
         sums["distinct"].add(np.array([len(set(group)) / len(group) for group in texts if group]))
-        pairable = (counts > 0) | _differ(rewards, sizes) if verifier else slice(None)
-        sums["paired"].add((counts > 0)[pairable].astype(np.float64))
+        has_preference, differ = sum_by_prompt(margins != 0, counts) > 0, _differ(rewards, sizes)
+        # A tie is no preference. But where the best of differing responses tie, the prompt lacks nothing.
+        is_exempt = ((counts > 0) & differ) | (verifier & ~differ)
+        sums["paired"].add(has_preference[has_preference | ~is_exempt].astype(np.float64))
         for name, values in (("rewards", rewards), ("num_tokens", tokens)):
             if values.size:
                 ends[name] = [min(ends[name][0], values.min()), max(ends[name][1], values.max())]

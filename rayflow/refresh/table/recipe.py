@@ -101,6 +101,8 @@ def settings_of(plan: Plan) -> dict[str, dict[str, Any]]:
         for name in names:
             stage = plan.stages[name]
             found[name] = {**stage.identity(), "models": [model_digest(model) for model in stage.models]}
+            # Rows with such ties stay valid: training skips the ties when it reads the table.
+            found[name].pop("poor_ties", None)
         return found
 
     sample = plan.stages["sample"]
