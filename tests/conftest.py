@@ -121,7 +121,10 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 @pytest.fixture(scope="session")
 def ray_home(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The home folder of every Ray of this session: a process reads its authentication token only once."""
-    return tmp_path_factory.mktemp("ray-home")
+    from rayflow.pipeline.runners.ray.cloud_metadata import write_bootstrap_config
+
+    write_bootstrap_config(home := tmp_path_factory.mktemp("ray-home"))
+    return home
 
 
 @pytest.fixture(scope="session")

@@ -108,6 +108,7 @@ class PromoteOptions(Options):
         deploy: a /bin/sh command line, or a list of a program and its arguments. It runs after every change of the
             model in service.
         deploy_timeout_seconds: the deploy command is terminated and fails after this time.
+        stalled_after: the service counts as stalled when this many models in a row were held back.
     """
 
     min_win_rate: float = Field(default=0.5, ge=0, lt=1)
@@ -119,6 +120,12 @@ class PromoteOptions(Options):
     resample: float = Field(default=0.0, ge=0, le=1)
     deploy: str | tuple[str, ...] | None = None
     deploy_timeout_seconds: float = Field(default=1800.0, gt=0, le=10**6)
+    stalled_after: Annotated[int, Earlier(absent=7)] = Field(default=7, gt=0)
+
+    @property
+    def allows_drift(self) -> bool:
+        """Both keys together ask for neither a better model nor a check for damage."""
+        return self.min_win_rate < 0.5 and not self.check_collapse
 
     @model_validator(mode="before")
     @classmethod
@@ -148,6 +155,31 @@ class PromoteOptions(Options):
         return tuple(map(str, words)) if words is value else str(value)
 
 
+class ContinualOptions(Options):
+    """Training night after night, at a steady cost and within the limit on drift.
+
+    Without `promote`, only `days` affects the training.
+
+    Attributes:
+        rows: "new" trains on the rows that the starting model has not learned, and a replay of older rows. "all" trains
+            on the entire table.
+        days: train only on rows that were computed in the last so many days.
+        replay: older rows for each new row. Rows of held-back nights take the place of up to three quarters of them.
+        backlog: the number of held-back nights whose rows a training takes again. Earlier ones wait for a promotion.
+        stay_close: the lowest weight of `train.stay_close`, where that is 0. The weight rises when drift nears its
+            limit. 0 disables the term.
+        search: when `learning_rate: auto` tries several rates. "auto": in the first training, after a change of the
+            training settings, and when the service has stalled.
+    """
+
+    rows: Literal["new", "all"] = "new"
+    days: int | None = Field(default=None, gt=0, le=36_500)
+    replay: float = Field(default=1.0, ge=0)
+    backlog: int = Field(default=2, ge=0)
+    stay_close: float = Field(default=1.0, ge=0)
+    search: Literal["auto", "always"] = "auto"
+
+
 class RefreshOptions(Options):
     """How the preference table is maintained.
 
@@ -161,6 +193,8 @@ class RefreshOptions(Options):
             `train`.
         catch_up_days: with `missing: keep` and `{date}`, how many days back a refresh reads the files of skipped
             dates.
+        continual: the rows and the settings of each night's training. null trains on the entire table, with the `train`
+            block as it is written.
     """
 
     missing: Literal["drop", "keep"] = "drop"
@@ -171,8 +205,9 @@ class RefreshOptions(Options):
     train: bool = False
     promote: Annotated[PromoteOptions | None, Earlier(absent=None)] = None
     catch_up_days: Annotated[int, Earlier(absent=30)] = Field(default=30, ge=0, le=3660)
+    continual: Annotated[ContinualOptions | None, Earlier(absent=None)] = ContinualOptions()
 
-    @field_validator("promote", mode="before")
+    @field_validator("promote", "continual", mode="before")
     @classmethod
     def _of_flag(cls, value: Any) -> Any:
         return ({} if value else None) if isinstance(value, bool) else value

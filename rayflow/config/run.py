@@ -161,11 +161,15 @@ class EvaluationOptions(Options):
             the model is better, and which model `train.choose` keeps.
         drift: the change on ordinary prompts. null skips it.
         limits: what a better model must keep. A search chooses under them, like `train.choose.limits`.
+        original_model: an earlier model with which the policy and the baseline are both compared. The limits then hold
+            against that model too. A refresh sets it to model 0.
     """
 
     # What a model holds is in the fingerprint of the stage that samples from it, not where it lies.
     # So is its engine. Benchmarks, second opinions and drift have stages of their own.
-    HARDWARE = frozenset({"baseline_model", "benchmarks", "engine", "rewards", "drift", "limits"})
+    HARDWARE = frozenset(
+        {"baseline_model", "benchmarks", "engine", "rewards", "drift", "limits", "original_model"}
+    )
 
     baseline: Literal["sft", "target"] = "sft"
     baseline_model: str | None = None
@@ -180,6 +184,7 @@ class EvaluationOptions(Options):
     ] = {}
     drift: Annotated[DriftOptions | None, Earlier(absent=None)] = DriftOptions()
     limits: Annotated[LimitOptions | None, Earlier(absent=None)] = None
+    original_model: Annotated[str | None, Earlier(absent=None)] = None
 
     def against(self, baseline_model: str, first_model: str) -> EvaluationOptions:
         """For a later round or refresh: drift stays relative to the first model, so that it cannot add up unseen."""
@@ -544,14 +549,16 @@ class RunConfig(JobConfig):
     def limits(self) -> LimitOptions:
         """What a model must keep to be called better."""
         own = (self.train.choose and self.train.choose.limits) or LimitOptions()
-        return (self.evaluate.limits or own) if own == LimitOptions() else own
+        return (self.evaluate.limits or own) if own.has_default_values else own
 
     @property
     def limits_key(self) -> str:
         """Where they are set."""
         return (
             "train.choose.limits"
-            if self.train.searches and self.evaluate.limits is None
+            if self.train.searches
+            and self.evaluate.limits is None
+            and (self.train.validates or not self.train.rates)
             else "evaluate.limits"
         )
 

@@ -13,6 +13,7 @@ from rayflow.core.formatting import fixed, percent
 from rayflow.core.rows import Responses
 from rayflow.core.text import phrases, split_words
 from rayflow.rewards.guards import COPIED, OFF_TOPIC, REPETITIVE, Guards
+from rayflow.training.options import Fault
 
 SHRUNK = 2 / 3
 """The policy's mean length, relative to the baseline's, below which it counts as collapsed."""
@@ -71,7 +72,7 @@ class Collapse:
     def signs(self) -> list[str]:
         """What has become clearly worse, as phrases; empty where nothing has."""
         signs = list(filter(None, [self.shrinkage(SHRUNK)]))
-        for fault, old, new in self.faults:
+        for fault, old, new in self.faults.values():
             if new - old > RISE:
                 signs.append(f"{percent(new, 0)} of responses {fault} (before: {percent(old, 0)})")
         return signs
@@ -87,15 +88,19 @@ class Collapse:
         return ""
 
     @property
-    def faults(self) -> tuple[tuple[str, float, float], ...]:
-        """Each fault, with the fraction of the baseline's and of the policy's responses that have it."""
+    def faults(self) -> dict[Fault, tuple[str, float, float]]:
+        """Each fault in words, with the fraction of the baseline's and of the policy's responses that have it."""
         before, after = self.baseline, self.policy
-        return (
-            ("are repetitive", before.repetitive, after.repetitive),
-            ("copy the prompt", before.copied, after.copied),
-            ("are off topic", before.off_topic, after.off_topic),
-            ("are identical to a response to another prompt", before.duplicated, after.duplicated),
-        )
+        return {
+            "loops": ("are repetitive", before.repetitive, after.repetitive),
+            "copying": ("copy the prompt", before.copied, after.copied),
+            "off_topic": ("are off topic", before.off_topic, after.off_topic),
+            "identical": (
+                "are identical to a response to another prompt",
+                before.duplicated,
+                after.duplicated,
+            ),
+        }
 
     @property
     def warning(self) -> str:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from typing import Any
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
 
 from rayflow.core.formatting import percent
+from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Responses
 from rayflow.errors import RewardError
 from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse, echo
@@ -16,8 +17,9 @@ from rayflow.evaluation.constant import gold_text, gold_verifier
 from rayflow.evaluation.drift import Drift
 from rayflow.rewards.base import RewardNeeds, guard_faults, reward_needs
 from rayflow.rewards.by_task import scorers_of
+from rayflow.rewards.rule import RuleReward
 from rayflow.rewards.verifiers.base import ConclusiveOptions
-from rayflow.training.options import LimitOptions
+from rayflow.training.options import Fault, LimitOptions
 
 _ONE_ANSWER = 0.95
 _FEWEST_PROMPTS = 4
@@ -26,22 +28,57 @@ Pairs = Sequence[tuple[Responses, Responses]]
 """The policy's and the baseline's responses to each prompt."""
 
 
-def broken_limits(
-    limits: LimitOptions, pairs: Pairs, drift: Drift | None, rewards: Sequence[Any]
-) -> dict[str, str]:
-    """What breaks each limit, by the limit's name.
+class Excess(NamedTuple):
+    """A measure beyond its limit. `fault` is None where the limit checks nothing else."""
+
+    limit: str
+    text: str
+    fault: Fault | None = None
+
+
+@dataclass(frozen=True)
+class LimitResult:
+    """What holds a model back, and what only gets a warning."""
+
+    excesses: tuple[Excess, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def broken(self) -> dict[str, str]:
+        """What breaks each limit, by the limit's name."""
+        names = dict.fromkeys(each.limit for each in self.excesses)
+        return {name: "; ".join(each.text for each in self.excesses if each.limit == name) for name in names}
+
+    @property
+    def faults(self) -> dict[str, list[Fault]]:
+        """By limit, the entries of `allow` that would lift it."""
+        return {
+            name: sorted({each.fault for each in self.excesses if each.limit == name and each.fault})
+            for name in self.broken
+        }
+
+
+def check_limits(
+    limits: LimitOptions,
+    pairs: Pairs,
+    drift: Drift | None,
+    rewards: Sequence[Any],
+    is_confirmed: bool = False,
+) -> LimitResult:
+    """Compare a model's responses with its baseline's.
 
     Args:
         limits: None in a field disables it.
         pairs: on the task's held-out prompts; may be empty.
         drift: None where it was not measured.
-        rewards: the run's, built but not set up.
+        rewards: the run's, built but not set up. The training reward is the last one.
+        is_confirmed: whether a second opinion finds a gain.
     """
     pairs = pairs[:: math.ceil(len(pairs) / MAX_PROMPTS) or 1]
-    found = list(_of_drift(limits, drift)) if drift else []
+    checked = [(each, each.fault in limits.allow) for each in (_of_drift(limits, drift) if drift else ())]
     for rows, scorers in _tasks(pairs, rewards):
         guarded = [needs for needs in map(reward_needs, scorers) if needs.guards is not None]
-        found += _of_guards(limits, rows, guarded)
+        found = list(_of_guards(limits, rows, guarded))
         # Where a verifier decides, a model that replies with one word or in a fixed format has learned its task.
         is_conclusive = any(isinstance(getattr(part, "options", None), ConclusiveOptions) for part in scorers)
         if not is_conclusive:
@@ -50,7 +87,20 @@ def broken_limits(
         may_repeat = is_conclusive or gold_text(rows[0][0]) is not None
         if may_repeat and not any(gold_verifier(each, rows[0][0]) for each in rewards[:1]):
             found += _of_one_answer(limits, rows)
-    return {name: "; ".join(text for key, text in found if key == name) for name, _ in found}
+        warned = limits.warned_faults(
+            is_confirmed or any(_is_custom(each, rows[0][0]) for each in rewards[-1:])
+        )
+        checked += [(each, each.fault in warned) for each in found]
+    return LimitResult(
+        tuple(each for each, is_warning in checked if not is_warning),
+        tuple(each.text for each, is_warning in checked if is_warning),
+    )
+
+
+def _is_custom(reward: Any, row: Responses) -> bool:
+    """Whether only the user's own code scores a prompt. It states the goal, where a reward model estimates it."""
+    leaves = [part for part in scorers_of(reward, row) if not reward_needs(part).members]
+    return bool(leaves) and all(isinstance(part, RuleReward) or is_plug_in(part) for part in leaves)
 
 
 def _tasks(pairs: Pairs, rewards: Sequence[Any]) -> list[tuple[Pairs, list[Any]]]:
@@ -70,29 +120,32 @@ def reward_parts(reward: Any) -> Iterator[Any]:
         yield from reward_parts(member)
 
 
-def _of_drift(limits: LimitOptions, drift: Drift) -> Iterator[tuple[str, str]]:
+def _of_drift(limits: LimitOptions, drift: Drift) -> Iterator[Excess]:
     if limits.max_drift is not None and drift.kl > limits.max_drift:
-        yield "max_drift", f"a drift of {drift.kl:.3f} nats per token, above {limits.max_drift:g}"
+        yield Excess("max_drift", f"a drift of {drift.kl:.3f} nats per token, above {limits.max_drift:g}")
     if drift.policy_tokens < (limits.min_length_ratio or 0) * drift.start_tokens:
         lengths = f"from {drift.start_tokens:.0f} to {drift.policy_tokens:.0f} tokens"
-        yield "min_length_ratio", f"responses to ordinary prompts shrank {lengths}"
+        yield Excess(
+            "min_length_ratio", f"responses to ordinary prompts shrank {lengths}", "ordinary_shortening"
+        )
     rise = drift.policy_repetition - drift.start_repetition
     if limits.max_fault_rise is not None and rise > limits.max_fault_rise:
-        yield (
+        yield Excess(
             "max_fault_rise",
             f"repetition on ordinary prompts rose to {percent(drift.policy_repetition, 0)}",
+            "ordinary_loops",
         )
 
 
-def _of_guards(limits: LimitOptions, pairs: Pairs, guarded: list[RewardNeeds]) -> Iterator[tuple[str, str]]:
+def _of_guards(limits: LimitOptions, pairs: Pairs, guarded: list[RewardNeeds]) -> Iterator[Excess]:
     if pairs and guarded:
         after, before = (guard_rates(guarded, side) for side in zip(*pairs, strict=True))
         for name, rate in sorted(after.items()):
             if _has_risen(before.get(name, 0.0), rate, limits.max_guard_rise, pairs):
-                yield "max_guard_rise", _rise(f"fail '{name}'", before.get(name, 0.0), rate)
+                yield Excess("max_guard_rise", _rise(f"fail '{name}'", before.get(name, 0.0), rate))
 
 
-def _of_one_answer(limits: LimitOptions, pairs: Pairs) -> Iterator[tuple[str, str]]:
+def _of_one_answer(limits: LimitOptions, pairs: Pairs) -> Iterator[Excess]:
     """For rewards that cannot score a constant answer: under a schema, one valid response passes for every prompt."""
     texts = [" ".join(text.casefold().split()) for row, _ in pairs for text in row.responses]
     is_usual = _is_one_answer([gold_text(row) or row.prompt_id for row, _ in pairs])
@@ -103,29 +156,40 @@ def _of_one_answer(limits: LimitOptions, pairs: Pairs) -> Iterator[tuple[str, st
         and not is_usual
     ):
         ((text, number),) = Counter(texts).most_common(1)
-        yield "max_fault_rise", f'{percent(number / len(texts), 0)} of responses are "{text[:40]}"'
+        yield Excess(
+            "max_fault_rise", f'{percent(number / len(texts), 0)} of responses are "{text[:40]}"', "identical"
+        )
 
 
 def _is_one_answer(texts: list[str]) -> bool:
     return max(Counter(texts).values()) >= _ONE_ANSWER * len(texts)
 
 
-def _of_collapse(limits: LimitOptions, pairs: Pairs, topic_column: str | None) -> Iterator[tuple[str, str]]:
+def _of_collapse(limits: LimitOptions, pairs: Pairs, topic_column: str | None) -> Iterator[Excess]:
     # A small run has fewer validation prompts than a phrase needs elsewhere.
     min_prompts = min(PHRASE_MIN_PROMPTS, max(4, len(pairs) // 3))
     gold = [replace(row, responses=(text,)) for row, _ in pairs if (text := gold_text(row))]
     found = collapse(pairs, topic_column, limits.max_phrase_rise or 1.0, min_prompts, gold)
     if text := found.shrinkage(limits.min_length_ratio or 0):
-        yield "min_length_ratio", text
-    for fault, before, after in found.faults:
+        yield Excess("min_length_ratio", text, "shortening")
+    policy, baseline = zip(*pairs, strict=True)
+    faults = found.faults
+    faults["empty"] = "are empty", _empty_fraction(baseline), _empty_fraction(policy)
+    for fault, (text, before, after) in faults.items():
         if _has_risen(before, after, limits.max_fault_rise, pairs):
-            yield "max_fault_rise", _rise(fault, before, after)
+            yield Excess("max_fault_rise", _rise(text, before, after), fault)
     if phrase := found.shared_phrase:
-        yield "max_phrase_rise", _rise(f'contain "{phrase.text}"', phrase.baseline, phrase.policy)
+        yield Excess("max_phrase_rise", _rise(f'contain "{phrase.text}"', phrase.baseline, phrase.policy))
     elif limits.max_fault_rise is not None and (
         phrase := echo(pairs, limits.max_fault_rise, min_prompts, gold)
     ):
-        yield "max_fault_rise", _rise(f'echo the prompt with "{phrase.text}"', phrase.baseline, phrase.policy)
+        text = _rise(f'echo the prompt with "{phrase.text}"', phrase.baseline, phrase.policy)
+        yield Excess("max_fault_rise", text, "copying")
+
+
+def _empty_fraction(rows: Sequence[Responses]) -> float:
+    texts = [text for row in rows for text in row.responses]
+    return sum(not text.strip() for text in texts) / len(texts)
 
 
 def _rise(fault: str, before: float, after: float) -> str:

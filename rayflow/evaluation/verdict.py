@@ -86,7 +86,7 @@ class ModelVerdict:
 
     Attributes:
         reasons: a sentence for each `Rule` that it fails, the gravest first.
-        broken: see `limits.broken_limits`.
+        broken: see `LimitResult.broken`.
     """
 
     outcome: Outcome

@@ -24,6 +24,18 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "The last refresh of {{ $labels.table }} held back its table version or its model"
+      - alert: RayflowCheckFailed
+        expr: >-
+          rayflow_refresh_health{health="problem"} == 1
+          and ignoring (health, status) rayflow_refresh_last_night_status{status="held_back"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The last refresh of {{ $labels.table }} found faulty data or a damaged model"
+      - alert: RayflowServiceStalled
+        expr: rayflow_refresh_health{health="stalled"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.table }} has held back several models in a row"
       - alert: RayflowMetricsMissing
         expr: absent(rayflow_refresh_last_success_timestamp_seconds)
         for: 26h

@@ -36,7 +36,14 @@ PARTS = {
     "score": ("score",),
     "select": ("select", "pair"),
     "train": ("train",),
-    "evaluate": ("evaluate", "verdict-*", "bench-*-result", "drift-sample-policy", "drift-kl"),
+    "evaluate": (
+        "evaluate",
+        "verdict-*",
+        "original-verdict-*",
+        "bench-*-result",
+        "drift-sample-policy",
+        "drift-kl",
+    ),
 }
 """The last stages of each part, in order, as names or shell patterns."""
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from rich.console import Console
 
@@ -91,12 +91,12 @@ class Shelf:
         for artifact in finished:
             self._found[artifact.name, artifact.manifest().fingerprint].setdefault(run, artifact)
 
-    def fill(self, plan: Plan) -> list[str]:
-        """Give a plan every stage that is here and that it has not begun; returns their names."""
+    def fill(self, plan: Plan, only: Collection[str] | None = None) -> list[str]:
+        """Give a plan every stage that is here and that it has not begun, or `only` these; returns their names."""
         shared = []
         own = plan.dependents([name for name, stage in plan.stages.items() if not stage.writes])
         for name, artifact in plan.artifacts.items():
-            if name in own or artifact.exists:
+            if name in own or artifact.exists or (only is not None and name not in only):
                 continue
             if found := self._fitting(plan, name):
                 share(found, artifact)

@@ -98,12 +98,14 @@ def begun_configs(root: Place) -> list[Place]:
     return sorted(root.glob("round-*/config.yaml"), key=lambda path: int(path.parent.name[6:]))
 
 
-def kept_defaults(config: JobConfig, begun: Place, console: Console) -> dict[str, Any]:
-    """Those settings, by dotted path; `begun` is the stored configuration."""
+def kept_defaults(
+    config: JobConfig, begun: Place, console: Console, silent: Sequence[str] = ()
+) -> dict[str, Any]:
+    """Those settings, by dotted path; `begun` is the stored configuration. The caller explains the `silent` ones."""
     stored = read_settings(begun)
     kept = former_defaults(config, stored) | _local_demonstration(config.model_dump(mode="json"), stored)
     for key, value in kept.items():
-        if key.endswith(".reader_version"):  # every source of every older job has it
+        if key in silent or key.endswith(".reader_version"):  # every source of every older job has that
             continue
         console.print(
             f"[yellow]{key} stays {verbatim(value)}[/], the default of the rayflow version that started "

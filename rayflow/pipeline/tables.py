@@ -102,7 +102,7 @@ def _has_origins(samples: Artifact) -> bool:
 
 def _pairs(plan: Plan, schema: pa.Schema, columns: list[str]) -> Iterator[pa.Table]:
     assert isinstance(plan.config, RunConfig)
-    for rows in trl_rows(plan.artifacts, plan.config.chat):
+    for rows in trl_rows(plan.artifacts, plan.config.chat, keeps_ties=True):
         table = pair_table(rows, schema)
         ids = [row["pair_id"].partition("/")[0] for row in rows]
         yield table.append_column("prompt_id", pa.array(ids, pa.string())).select(columns)

@@ -84,8 +84,9 @@ def trl_rows(
 ) -> Iterator[list[dict[str, Any]]]:
     """All pairs of a run, one shard at a time; `chat` is the run's.
 
-    A tie has a random label, and is skipped. `keeps_ties` is for a pairing whose labels do not come from the rewards.
+    A tie with a random label is no preference, and is skipped unless `keeps_ties` is set.
     """
+    keeps_ties = keeps_ties or (artifacts["pair"].identity or {}).get("pair", {}).get("ties") != "random"
     sources = [artifacts[name] for name in STAGES if name in artifacts]
     columns = view(Group, Scores if "score" in artifacts else None)
     for index in each_shard(sources):

@@ -59,6 +59,7 @@ class Outcome:
         unchanged: whether the table was up to date without a new version.
         reasons: why it was held back.
         report: the page; None if nothing was done.
+        warnings: about checks that were waived although the rows did not get better.
     """
 
     promoted: bool
@@ -67,6 +68,7 @@ class Outcome:
     unchanged: bool = False
     reasons: tuple[str, ...] = ()
     report: Place | None = None
+    warnings: tuple[str, ...] = ()
 
 
 class Refresh:
@@ -278,7 +280,7 @@ class Refresh:
         attempt.finish({"version": written, "passed": promoted})
         if promoted:
             self._finish_days(attempt, written)
-        return Outcome(promoted, written, reasons=tuple(record.reasons), report=page)
+        return Outcome(promoted, written, reasons=tuple(record.reasons), report=page, warnings=found.warnings)
 
     def _finish_days(self, attempt: Attempt, version: int) -> None:
         """The night's own day last: while it is not done, a second call finishes the others."""
@@ -336,6 +338,7 @@ class Refresh:
             service=self._service(),
             reward=attempt.settings["reward"],
             has_earlier_policies=bool(attempt.earlier_policies()),
+            is_continual=self.config.refresh.continual is not None,
             rescore=partial(
                 rescored_changes, self.config, self.table, attempt=attempt.folder, console=self._console
             ),

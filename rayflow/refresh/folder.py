@@ -155,9 +155,9 @@ class RefreshFolder:
         )
         return max(found, key=lambda path: (path.stat().st_mtime_ns, str(path)), default=None)
 
-    def groups(self, version: int) -> Place:
-        """Where a version is written for its training."""
-        return self.root / "exports" / f"groups-{version}"
+    def groups(self, version: int, selection: str = "") -> Place:
+        """Where a version is written for its training; `selection` names a part of its rows."""
+        return self.root / "exports" / f"groups-{version}-{selection}".rstrip("-")
 
     @staticmethod
     def is_one(path: Place) -> bool:

@@ -29,6 +29,7 @@ Action = Literal["refresh", "promote", "rollback", "discard", "promote_model", "
 Status = Literal[
     "running", "promoted", "held_back", "unchanged", "busy", "failed", "stopped", "killed", "done", "dry_run"
 ]
+Health = Literal["ok", "nothing_better", "stalled", "problem"]
 Phase = Literal["checks", "table", "training", "promotion", "deploy"]
 Record = TypeVar("Record")
 
@@ -84,6 +85,40 @@ class BenchmarkChange:
 
 
 @dataclass(frozen=True, kw_only=True)
+class TrainingResult:
+    """How a night's model was trained. The next night's settings follow from it.
+
+    Attributes:
+        num_rows, num_replayed: all trained rows, and those that the starting model had learned before.
+        versions: the table versions of the other rows; None if it trained on the entire table.
+        tokens: the cost of sampling the version's new rows, and of the training run (see `computed_tokens`).
+        settings: the fingerprint of the user's training settings.
+        learning_rate: of the kept model, or else the lowest one that was tried.
+        drift: at that rate, before the update was scaled down.
+        failed: the rules and limits that the model failed.
+    """
+
+    num_rows: int
+    num_replayed: int = 0
+    versions: list[int] | None = None
+    tokens: int = 0
+    settings: str = ""
+    learning_rate: float
+    stay_close: float = 0.0
+    drift: float | None = None
+    failed: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Standing:
+    """A model's win rate against model 0, with its interval."""
+
+    win_rate: float
+    low: float
+    high: float
+
+
+@dataclass(frozen=True, kw_only=True)
 class ModelResult:
     """The model that a night trained, beside its baseline.
 
@@ -97,6 +132,9 @@ class ModelResult:
         reward, baseline_reward: mean rewards on those prompts.
         reasons: why it was held back, or is worse.
         report: the page of its training run.
+        drift, max_drift: from model 0, and its limit.
+        standing, baseline_standing: of this model and of its baseline, on this night's held-out prompts.
+        warnings: faults that do not hold it back.
     """
 
     version: int
@@ -111,12 +149,21 @@ class ModelResult:
     benchmarks: tuple[BenchmarkChange, ...] = ()
     reasons: tuple[str, ...] = ()
     report: str | None = None
+    drift: float | None = None
+    max_drift: float | None = None
+    standing: Standing | None = None
+    baseline_standing: Standing | None = None
+    training: TrainingResult | None = None
+    warnings: tuple[str, ...] = ()
 
     @classmethod
     def from_dict(cls, data: dict[str, Any]) -> ModelResult:
         """The inverse of `asdict`."""
         benchmarks = tuple(_record(BenchmarkChange, each) for each in data["benchmarks"])
-        return _record(cls, data | {"benchmarks": benchmarks, "reasons": tuple(data["reasons"])})
+        kinds = {"standing": Standing, "baseline_standing": Standing, "training": TrainingResult}
+        records = {name: _record(kind, data[name]) for name, kind in kinds.items() if data.get(name)}
+        texts = {name: tuple(data.get(name, ())) for name in ("reasons", "warnings")}
+        return _record(cls, data | {"benchmarks": benchmarks, **records, **texts})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -129,6 +176,8 @@ class Entry:
         date: the day that a night was run for, ISO.
         status: "unchanged" is a night with nothing new, "stopped" one ended by SIGTERM or Ctrl-C, and "done" an
             operator action that succeeded.
+        health: whether a night needs a person (see `health_of`); None until it has ended.
+        num_held_back: the models that were held back since the model in service.
         phase: how far a night got.
         started, finished: Unix times. A killed night's `finished` is its last heartbeat.
         exit_code: of the command; None while it runs, and if it was killed.
@@ -148,6 +197,8 @@ class Entry:
     action: Action = "refresh"
     date: str | None = None
     status: Status = "running"
+    health: Health | None = None
+    num_held_back: int = 0
     phase: Phase = "checks"
     started: float = field(default_factory=time.time)
     finished: float | None = None
@@ -216,6 +267,9 @@ def in_service(folder: RefreshFolder) -> dict[str, Any]:
         "table_in_service": folder.latest,
         "model_in_service": None if pointer is None else pointer.model,
         "model_version_in_service": None if pointer is None else pointer.version,
+        "num_held_back": 0
+        if pointer is None
+        else sum(each > pointer.version for each in numbers(folder.models)),
     }
 
 
@@ -291,7 +345,7 @@ def _as_it_is(entry: Entry) -> Entry:
         f"'{entry.phase}': it was killed, or its node was lost. The next refresh resumes its work on the table. Its "
         "training resumes too, unless new prompts have made a newer version to train on."
     )
-    return replace(entry, status="killed", finished=entry.heartbeat, reasons=(reason,))
+    return replace(entry, status="killed", health="problem", finished=entry.heartbeat, reasons=(reason,))
 
 
 def _before(folder: RefreshFolder, first: float) -> Iterator[Entry]:

@@ -17,7 +17,6 @@ from rayflow.config.refresh import PromoteOptions, RefreshConfig, checked_date
 from rayflow.core import formatting as words
 from rayflow.errors import STORAGE_ERRORS, BucketError, BudgetError, BusyError, ConfigError, RayflowError
 from rayflow.pipeline.checks.capacity import ask_cluster
-from rayflow.pipeline.run_dir import keep_defaults
 from rayflow.redaction import hide
 from rayflow.refresh import history
 from rayflow.refresh.announce import announce, announced_night
@@ -25,9 +24,10 @@ from rayflow.refresh.days import config_of_day
 from rayflow.refresh.dry_run import print_dry_run
 from rayflow.refresh.execute import Outcome, Refresh
 from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.health import health_of
 from rayflow.refresh.history import Entry, ModelResult, Recorder, Status, TableResult, in_service
 from rayflow.refresh.model.deploy import DeployError, check_hook, deploy, read_deployment, store_deployment
-from rayflow.refresh.model.gate import ModelRecord, judge_model, read_model, store_model
+from rayflow.refresh.model.gate import ModelRecord, read_model, store_model
 from rayflow.refresh.model.serving import (
     Pointer,
     is_stored,
@@ -39,7 +39,9 @@ from rayflow.refresh.model.serving import (
     successor,
 )
 from rayflow.refresh.model.training import Training
+from rayflow.refresh.report.text import health_text
 from rayflow.refresh.retention import clean_models, is_model_removed
+from rayflow.refresh.stored_defaults import with_stored_defaults
 from rayflow.runtime.signals import exit_code, stoppable
 from rayflow.storage.lease import Lease
 
@@ -120,7 +122,7 @@ class Night:
     def _run(self) -> None:
         folder = self._folder
         if begun := folder.last_config:
-            self._config = keep_defaults(self._config, self._console, begun)
+            self._config = with_stored_defaults(self._config, begun, self._console)
         config, promote = self._config, self._config.refresh.promote
         self._console.print(f"[bold]{config.name}, {self._date}[/]  {words.verbatim(config.root)}")
         folder.check()
@@ -171,8 +173,7 @@ class Night:
             ask_cluster(self._config.compute)
             self._recorder.update(warnings=refresh.request.days.warnings)
             done = refresh.run()
-            if refresh.edit:
-                self._recorder.update(warnings=(*self.entry.warnings, refresh.edit))
+            self._add_warnings(*filter(None, [refresh.edit]), *done.warnings)
         self._tell_of_table(done)
         if done.version is None:
             return None
@@ -213,8 +214,10 @@ class Night:
             self._say(f"Retention has removed the model of version {version}.")
             return
         training = Training(self._config_of(version), self._folder, version)
+        if self._has_no_rows(training):
+            return
         is_trained_now = self._run_training(training)
-        result = judge_model(training.config, version, str(training.model), None)
+        result = training.result(None)
         self._console.print(f"[bold]Policy:[/] {words.verbatim(training.model)}", soft_wrap=True)
         if result.reasons:
             self._warn(
@@ -230,11 +233,19 @@ class Night:
         """By the version's own day, so that a later night resumes its training with the same held-out prompts."""
         return config_of_day(self._config, self._folder.record(version).date or self._date)
 
+    def _has_no_rows(self, training: Training) -> bool:
+        if is_empty := training.plan.rows.ids == frozenset():
+            self._say("No new row has anything for the loss to learn from, so no model is trained.")
+        return is_empty
+
     def _run_training(self, training: Training) -> bool:
         """Returns whether there was anything to do."""
         if training.is_done and not self._retry_failed:
             return False
         self._enter("training")
+        if warning := training.warning():
+            self._warn(warning)
+            self._add_warnings(warning)
         training.run(self._console, self._retry_failed)
         return True
 
@@ -249,9 +260,11 @@ class Night:
             if pointer.find(version) is not None or is_model_removed(folder, version):
                 self._say_no_training(version, pointer, options)
                 return
-            training = Training(self._config_of(version), folder, version, pointer.model)
+            training = Training(self._config_of(version), folder, version, pointer)
+            if self._has_no_rows(training):
+                return
             is_trained_now, known = self._run_training(training), read_model(folder, version)
-            result = judge_model(training.config, version, str(training.model), options)
+            result = training.result(options)
             if pointer.by == "rollback":
                 held = (
                     "The model in service was rolled back, so new models wait for a person. To lift that, run "
@@ -360,7 +373,7 @@ class Night:
     def _finish(self) -> None:
         if self._deploy_error is not None:
             raise self._deploy_error
-        entry = self.entry
+        entry, promote = replace(self.entry, **in_service(self._folder)), self._config.refresh.promote
         results = {each.status for each in (entry.table, entry.model) if each is not None}
         status: Status = "unchanged"
         if "held_back" in results:
@@ -369,11 +382,18 @@ class Night:
             status = "promoted"
         self._recorder.update(
             status=status,
+            health=health_of(entry, None if promote is None else promote.stalled_after),
+            warnings=(*entry.warnings, *(entry.model.warnings if entry.model else ())),
             exit_code=HELD_BACK if status == "held_back" else 0,
             finished=time.time(),
             repeated=not self._recorder.is_started,
             **in_service(self._folder),
         )
+        if text := health_text(self.entry):
+            self._say(text)
+
+    def _add_warnings(self, *warnings: str) -> None:
+        self._recorder.update(warnings=(*self.entry.warnings, *warnings))
 
     def _record_failure(self, error: BaseException) -> None:
         status: Status = "failed"
@@ -398,6 +418,7 @@ class Night:
         reasons = (reason, *others, *self.entry.reasons)
         ended: dict[str, Any] = {
             "status": status,
+            "health": None if status == "busy" else "problem",
             "exit_code": code,
             "reasons": reasons,
             "finished": time.time(),

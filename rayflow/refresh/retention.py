@@ -65,7 +65,8 @@ def clean(folder: RefreshFolder, table: PreferenceTable, options: RetentionOptio
 def remove_groups(folder: RefreshFolder, version: int) -> None:
     """The copy of a version that its training reads, and what is left of one that was not finished."""
     groups = folder.groups(version)
-    for path in (groups, *groups.parent.glob(f".{groups.name}.*")):
+    names = (f"{groups.name}-*", f".{groups.name}.*", f".{groups.name}-*")
+    for path in (groups, *(each for name in names for each in groups.parent.glob(name))):
         delete(path, first=(CARD,))
 
 

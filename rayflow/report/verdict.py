@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -15,7 +16,7 @@ from rayflow.core.options import build
 from rayflow.core.rows import Answered
 from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.drift import Drift
-from rayflow.evaluation.limits import broken_limits
+from rayflow.evaluation.limits import LimitResult, check_limits
 from rayflow.evaluation.verdict import UNTRAINED, Comparison, ModelVerdict, Outcome, model_verdict
 from rayflow.evaluation.win_rate import WinRate
 from rayflow.pipeline.comparison import comparison_of, seen_prompts
@@ -30,7 +31,16 @@ from rayflow.report.charts import Figure, Frame, percents
 from rayflow.report.gains import GainsSection, checked_gains
 from rayflow.report.page import Card, share_card, title_of
 from rayflow.training.options import LimitOptions
-from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT, Candidate, rate_text, unmeasured, winner
+from rayflow.training.search import (
+    DIVERGED,
+    NEGLIGIBLE_DRIFT,
+    Candidate,
+    rate_text,
+    unmeasured,
+    unvalidated,
+    why_hopeless,
+    winner,
+)
 
 _ADVICE: dict[str, str] = {
     Rule.SEEN: "Give prompts.evaluation other prompts, or set prompts.evaluation_fraction.",
@@ -97,6 +107,8 @@ class VerdictSection:
         candidates: of the search, the starting model first; empty without one.
         learning_rate, scale: of the run's model; None and 0 where the search kept its starting model.
         checked: what turned right by the first second opinion; None unless that is binary.
+        limit_result: the broken limits, and the warnings.
+        original: the "baseline" and the "policy", each against `evaluate.original_model`.
     """
 
     verdict: ModelVerdict
@@ -110,6 +122,8 @@ class VerdictSection:
     learning_rate: float | None
     scale: float
     checked: GainsSection | None = None
+    limit_result: LimitResult = LimitResult()
+    original: dict[str, WinRate] = field(default_factory=dict)
 
     @property
     def deciding(self) -> Opinion | None:
@@ -155,7 +169,20 @@ def verdict_section(
         assert plan.method is not None
         rows = answered_rows(_stage(plan, second[0].name), plan.artifacts)
         checked = checked_gains(config, rows, plan.method.reward_needs.guards)
-    broken = broken_limits(config.limits, pairs, drift, [build("reward", each) for each in config.rewards])
+    original = {
+        side: stage
+        for side in ("baseline", "policy")
+        if comparisons and isinstance(stage := plan.stages.get(f"original-verdict-{side}"), EvaluateStage)
+    }
+    rewards = [build("reward", each) for each in config.rewards]
+    check = partial(
+        check_limits, config.limits, rewards=rewards, is_confirmed=bool(second) and second[0].direction > 0
+    )
+    limits = check(pairs, drift)
+    if original:
+        limits = _with_accumulated(
+            limits, *(check(answered_rows(each, plan.artifacts), None) for each in original.values())
+        )
     results = {
         name: each["difference"] for name, each in (benchmarks_summary(benchmarks) or {}).items() if each
     }
@@ -163,7 +190,9 @@ def verdict_section(
     return VerdictSection(
         verdict=UNTRAINED
         if plan.is_untrained
-        else model_verdict(comparisons[:-1] or comparisons, broken, fallen),
+        else model_verdict(comparisons[:-1] or comparisons, limits.broken, fallen),
+        limit_result=limits,
+        original={side: comparison_of(stage, plan.artifacts, ()).result for side, stage in original.items()},
         training=opinions[-1] if opinions else None,
         second=second,
         comparison=comparisons[0] if comparisons else None,
@@ -174,6 +203,20 @@ def verdict_section(
         candidates=tuple(candidates),
         learning_rate=winner(candidates).learning_rate if candidates else config.train.rates[0],
         scale=winner(candidates).scale if candidates else 1.0,
+    )
+
+
+def _with_accumulated(own: LimitResult, baseline: LimitResult, policy: LimitResult) -> LimitResult:
+    """Add what small steps have added up to against the original model. A fault of the baseline was accepted before."""
+    known = {(each.limit, each.fault) for each in (*own.excesses, *baseline.excesses)}
+    prefix = "against the original model, "
+    added = [
+        each._replace(text=prefix + each.text)
+        for each in policy.excesses
+        if (each.limit, each.fault) not in known
+    ]
+    return LimitResult(
+        (*own.excesses, *added), own.warnings or tuple(prefix + each for each in policy.warnings)
     )
 
 
@@ -210,6 +253,8 @@ def verdict_lead(section: VerdictSection, training_gain: str) -> Iterator[str]:
         return
     if verdict.outcome == Outcome.UNMEASURED and verdict.broken:
         yield _broken(verdict.broken)
+    if warnings := section.limit_result.warnings:
+        yield f"Warning: {'; '.join(warnings)}. Read the responses to check that the task asks for this."
     if comparison and comparison.rows and comparison.num_seen:
         total = count(comparison.num_seen + len(comparison.rows), "evaluation prompt")
         yield f"It was trained on {comparison.num_seen:,} of the {total}, which do not count."
@@ -234,7 +279,10 @@ def verdict_lead(section: VerdictSection, training_gain: str) -> Iterator[str]:
     elif section.candidates:
         average = "" if section.scale == 1 else f", with its update scaled by {section.scale:g}"
         chosen = f"Learning rate {rate_text(section.learning_rate)}{average}"
-        yield f"{chosen}, chosen from {count(len(section.candidates), 'model')} on the validation prompts."
+        if unvalidated(section.candidates):
+            yield f"{chosen}{' to keep the limits' if average else ''}."
+        else:
+            yield f"{chosen}, chosen from {count(len(section.candidates), 'model')} on the validation prompts."
 
 
 def _conclusion(opinion: Opinion) -> str:
@@ -247,10 +295,12 @@ def _broken(broken: dict[str, str]) -> str:
 
 
 def _limit_advice(broken: dict[str, str], section: VerdictSection) -> str:
+    faults = [fault for each in section.limit_result.faults.values() for fault in each]
+    allow = f", or add {' and '.join(faults)} to its list `allow`" if faults else ""
     advice = ["a higher train.stay_close, such as 1"] if "max_drift" in broken else []
     advice += [] if section.candidates else ["train.learning_rate: auto"]
     advice += ["guards or a reward that penalizes this"] if set(broken) - {"max_drift"} else []
-    return f"Try {', or '.join(advice)}. If the task requires this change, relax {section.limits_key}."
+    return f"Try {', or '.join(advice)}. If the task requires this change, relax {section.limits_key}{allow}."
 
 
 def _cause(section: VerdictSection) -> str:
@@ -290,6 +340,7 @@ def _cause_in_search(section: VerdictSection) -> str:
     if not best.broken:
         return f"At the best rate, {best.faults[0]}. Check the reward with `rayflow try-reward`."
     faults, advice = "; ".join(best.faults), _limit_advice(best.broken, section)
+    advice = f"{why_hopeless(section.candidates, section.limits.max_drift)} {advice}".strip()
     return f"Every model that gained breaks a limit. The best one: {faults}. {advice}"
 
 
@@ -362,6 +413,9 @@ def verdict_summary(section: VerdictSection | None) -> dict[str, Any]:
             "scale": section.scale,
             "cause": _cause(section) if section.better is False else None,
             "broken": section.verdict.broken,
+            "faults": section.limit_result.faults,
+            "warnings": section.limit_result.warnings,
+            "original": {side: asdict(each) for side, each in section.original.items()},
             "candidates": [asdict(each) for each in section.candidates],
         },
         "second_opinions": {

@@ -40,7 +40,17 @@ _BY_CANDIDATE = (
 """Columns with one value for each candidate, as the stages name them."""
 
 Columns = Mapping[str, Any]
-_HELD_OUT = ("eval-", "policy-", "baseline-", "verdict-", "compare-", "kl-", "side-by-side", "bench-")
+_HELD_OUT = (
+    "eval-",
+    "original-",
+    "policy-",
+    "baseline-",
+    "verdict-",
+    "compare-",
+    "kl-",
+    "side-by-side",
+    "bench-",
+)
 _SCORE = "-score-"
 
 MAX_TEXT = 300

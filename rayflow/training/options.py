@@ -35,23 +35,64 @@ def _or_auto(kind: Any) -> BeforeValidator:
     return BeforeValidator(lambda value: value, json_schema_input_type=Literal["auto"] | kind)
 
 
+Fault = Literal[
+    "shortening",
+    "copying",
+    "off_topic",
+    "loops",
+    "empty",
+    "identical",
+    "ordinary_shortening",
+    "ordinary_loops",
+]
+"""What `max_fault_rise` and `min_length_ratio` check."""
+MAY_BE_WANTED: dict[Fault, str] = {"copying": "max_fault_rise", "shortening": "min_length_ratio"}
+"""The faults that a task can ask for, with their limits."""
+
+
 class LimitOptions(Options):
     """The limits that a model must keep to be chosen, or to be called better. null disables a limit.
 
     Attributes:
         max_drift: KL(start || trained) on ordinary prompts, in nats per token. 0.05 is about 5% of perplexity.
         max_guard_rise: the rise in the fraction of responses that fail a guard of a reward.
-        max_fault_rise: the rise in the fraction of responses that are repetitive, copied, off topic or identical, and
-            in the repetition on ordinary prompts.
+        max_fault_rise: the rise in the fraction of responses that are repetitive, copied, off topic, empty or
+            identical, and in the repetition on ordinary prompts.
         max_phrase_rise: the rise in the fraction of responses that share four words which are not in their prompt.
         min_length_ratio: the mean response length relative to the baseline's, on the task and on ordinary prompts.
+        allow: faults that are only warnings. Those on ordinary prompts begin with `ordinary_`.
+        enforce: faults that hold a model back although the reward is a custom function, or a second opinion finds a
+            gain. If unset, `shortening` where you set `min_length_ratio`, and `copying` where you set `max_fault_rise`.
     """
 
     max_drift: float | None = Field(default=0.05, gt=0)
     max_guard_rise: float | None = Field(default=0.1, ge=0, le=1)
-    max_fault_rise: float | None = Field(default=0.15, ge=0, le=1)
+    # An empty `Earlier` keeps a submitted configuration from writing the default out, as if the user had set it.
+    max_fault_rise: Annotated[float | None, Earlier()] = Field(default=0.15, ge=0, le=1)
     max_phrase_rise: float | None = Field(default=0.25, gt=0, le=1)
-    min_length_ratio: float | None = Field(default=0.66, ge=0, le=1)
+    min_length_ratio: Annotated[float | None, Earlier()] = Field(default=0.66, ge=0, le=1)
+    allow: Annotated[tuple[Fault, ...], Earlier(absent=[])] = ()
+    enforce: Annotated[tuple[Literal["copying", "shortening"], ...], Earlier(absent=[*MAY_BE_WANTED])] = ()
+
+    @model_validator(mode="after")
+    def _written_limits_are_enforced(self) -> LimitOptions:
+        if "enforce" not in (written := self.model_fields_set):
+            # Still a default, so that a stored run keeps its own value.
+            self.__dict__["enforce"] = tuple(fault for fault, key in MAY_BE_WANTED.items() if key in written)
+        return self
+
+    @property
+    def has_default_values(self) -> bool:
+        """`enforce` aside, whose default depends on the version that started the run."""
+        return self.model_copy(update={"enforce": ()}) == LimitOptions()
+
+    def warned_faults(self, trusts_reward: bool) -> set[Fault]:
+        """The faults that hold no model back."""
+        defaults = LimitOptions()
+        unset = (
+            fault for fault, key in MAY_BE_WANTED.items() if getattr(self, key) == getattr(defaults, key)
+        )
+        return {*self.allow, *(fault for fault in unset if trusts_reward and fault not in self.enforce)}
 
 
 class ChoiceOptions(Options):
@@ -74,6 +115,8 @@ class ChoiceOptions(Options):
             last winner.
         max_trainings: how many rates `learning_rate: auto` trains at most. If unset, 5 for a training of up to 32
             optimizer steps, and 2 for a longer one.
+        validate_models: false needs no validation prompts. It trains at one rate, and keeps the largest of the `scales`
+            that is within the limits on ordinary prompts.
     """
 
     every_steps: int | None = Field(default=None, gt=0)
@@ -88,9 +131,12 @@ class ChoiceOptions(Options):
     )
     first_rate: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
     max_trainings: Annotated[int | None, Earlier(absent=5)] = Field(default=None, gt=0)
+    validate_models: Annotated[bool, Earlier(absent=True)] = True
 
     @model_validator(mode="after")
     def _fits(self) -> ChoiceOptions:
+        if self.every_steps and not self.validate_models:
+            raise ValueError("every_steps compares checkpoints on validation prompts: remove validate_models")
         if self.patience and not self.every_steps:
             raise ValueError("patience counts the evaluations during training: set every_steps too")
         if self.limits is not None and self.baseline != "sft":
@@ -164,6 +210,7 @@ class TrainOptions(Options):
             last one is kept.
         stay_close: the weight of a KL term that keeps the model near its start on ordinary prompts (`evaluate.drift`).
             At 1, these prompts' tokens together weigh as much as the task's. 0 disables it.
+        stay_close_seed: another value gives that term other responses, in another order. Each refresh sets its own.
         adapter: train a LoRA adapter. If unset, all weights are trained.
     """
 
@@ -193,6 +240,7 @@ class TrainOptions(Options):
     choose: ChoiceOptions | None = None
     adapter: Annotated[AdapterOptions | None, Earlier(absent=None)] = None
     stay_close: Annotated[float, Earlier(absent=0.0)] = Field(default=0.0, ge=0)
+    stay_close_seed: Annotated[int, Earlier(absent=0)] = Field(default=0, ge=0)
 
     @property
     def rates(self) -> tuple[float, ...]:
@@ -205,6 +253,11 @@ class TrainOptions(Options):
     def searches(self) -> bool:
         """Whether the model is chosen under limits, among learning rates and averages."""
         return self.choose is not None and self.choose.limits is not None
+
+    @property
+    def validates(self) -> bool:
+        """Whether models or checkpoints are compared on validation prompts."""
+        return self.choose is not None and self.choose.validate_models
 
     @property
     def validates_checkpoints(self) -> bool:
@@ -261,6 +314,12 @@ class TrainOptions(Options):
         if self.adapter is not None and "learning_rate" not in self.model_fields_set:
             # Still a default: whoever takes the adapter away has the other rate.
             self.__dict__["learning_rate"] = _ADAPTER_RATE
+        return self
+
+    @model_validator(mode="after")
+    def _several_rates_are_validated(self) -> TrainOptions:
+        if len(self.rates) > 1 and not self.validates:
+            raise ValueError("choose.validate_models: false cannot compare learning rates: give one rate")
         return self
 
     @model_validator(mode="after")

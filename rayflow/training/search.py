@@ -18,6 +18,10 @@ SHORT_STEPS = 32
 NEGLIGIBLE_DRIFT = 0.002
 """Nats per token. Below this, a higher rate is worth trying whatever the validation prompts show."""
 DIVERGED = "diverged"
+_NO_ROOM = 0.9
+"""The fraction of `max_drift` from which a starting model leaves a smaller update no room."""
+_HOPELESS_RANGE = 6
+"""A limit that updates break over this range of sizes is broken by the data, and not by the rate."""
 
 Point = tuple[float, float]
 """A learning rate and a scale."""
@@ -30,12 +34,13 @@ class Candidate:
     Attributes:
         learning_rate: None for the starting model.
         scale: its weights are start + scale * (trained - start).
-        win_rate, low, high: against the baseline, with the interval; None if training diverged.
+        win_rate, low, high: against the baseline, with the interval; None if training diverged, or without validation.
         reward: its mean.
         drift: see `Drift.kl`; None where it was not measured.
         broken: a sentence for each limit that it breaks, by the limit's name.
         reasons: those of its verdict (see `ModelVerdict`).
         training_seconds, validation_seconds: what it added to the run.
+        tie_margin: a win rate that is lower by no more than this ties with it (see `tie_margin`).
     """
 
     learning_rate: float | None
@@ -49,6 +54,7 @@ class Candidate:
     reasons: dict[str, str] = field(default_factory=dict)
     training_seconds: float = 0.0
     validation_seconds: float = 0.0
+    tie_margin: float = 0.0
 
     @property
     def faults(self) -> list[str]:
@@ -84,15 +90,50 @@ def planned_models(options: TrainOptions, num_steps: int) -> tuple[int, int]:
     """The most trainings of a search, and the averages of its winner."""
     assert options.choose is not None
     auto = options.choose.max_trainings or (5 if num_steps <= SHORT_STEPS else 2)
-    return len(options.rates) or auto, len(options.choose.scales)
+    return (len(options.rates) or auto) if options.validates else 1, len(options.choose.scales)
+
+
+def tie_margin(win_rate: float, low: float, high: float) -> float:
+    """About one standard error, but a tenth of the gain at most: on few prompts, every model would tie."""
+    return max(0.0, min((high - low) / 4, (win_rate - 0.5) / 10))
 
 
 def winner(candidates: Sequence[Candidate]) -> Candidate:
     """The best candidate within the limits. The first one is the starting model, which wins unless it is beaten."""
-    if flat := unmeasured(candidates):
+    if flat := unmeasured(candidates) or unvalidated(candidates):
         return next((each for each in flat if not each.broken), flat[0])
-    start, best = candidates[0], _best_trained(candidates)
-    return best if best is not None and (best.win_rate or 0) > (start.win_rate or 0) else start
+    return min(
+        contenders(candidates),
+        key=lambda each: (each.drift or 0, -(each.win_rate or 0)),
+        default=candidates[0],
+    )
+
+
+def contenders(candidates: Sequence[Candidate]) -> list[Candidate]:
+    """The eligible candidates that beat the starting model, and tie with the best. No other one can win later."""
+    start, *trained = candidates
+    eligible = [each for each in trained if not each.faults and (each.win_rate or 0) > (start.win_rate or 0)]
+    bar = max(((each.win_rate or 0) - each.tie_margin for each in eligible), default=0)
+    return [each for each in eligible if (each.win_rate or 0) >= bar]
+
+
+def unvalidated(candidates: Sequence[Candidate]) -> list[Candidate]:
+    """The trained candidates under `validate_models: false`."""
+    return [each for each in candidates[1:] if each.win_rate is None and DIVERGED not in each.broken]
+
+
+def why_hopeless(candidates: Sequence[Candidate], max_drift: float | None) -> str:
+    """A sentence if all trained candidates break a limit which a lower rate would break too; else ""."""
+    start, *trained = candidates
+    if not trained:
+        return ""
+    common = set.intersection(*(set(each.broken) for each in trained)) - {DIVERGED}
+    if "max_drift" in common and max_drift and (start.drift or 0) >= _NO_ROOM * max_drift:
+        return f"The starting model already has a drift of {start.drift:.3f}, so a lower rate would not help."
+    sizes = [(each.learning_rate or 0) * each.scale for each in trained]
+    if (names := sorted(common - {"max_drift"})) and max(sizes) >= _HOPELESS_RANGE * min(sizes):
+        return f"Small and large updates alike break {' and '.join(names)}, so another rate would not help."
+    return ""
 
 
 def unmeasured(candidates: Sequence[Candidate]) -> list[Candidate]:
@@ -116,8 +157,13 @@ def next_point(
     if last.broken and DIVERGED not in last.broken and (point := _average(last, candidates, options)):
         return point
     trained = {each.learning_rate: each for each in candidates if each.learning_rate and each.scale == 1}
+    assert options.choose is not None and options.choose.limits is not None
+    if trained and not options.validates:
+        return None
     if options.learning_rate != "auto":
         rate = next((each for each in options.rates if each not in trained), None)
+    elif why_hopeless(candidates, options.choose.limits.max_drift):
+        rate = None
     elif unmeasured(candidates) and (last.drift or 0) >= NEGLIGIBLE_DRIFT:
         rate = None  # the model has moved, and the reward does not show it
     else:

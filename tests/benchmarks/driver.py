@@ -25,6 +25,7 @@ from typing import Any
 import numpy as np
 
 from rayflow.engines.fake import FakeEngine
+from rayflow.pipeline.runners.ray.cloud_metadata import without_metadata_queries
 from tests.benchmarks.fresh import in_fresh_process
 
 GPUS, SHARDS_PER_SECOND = 1000, 4.7
@@ -114,13 +115,14 @@ def measure(samplers: int, num_shards: int, measured: int) -> dict[str, Any]:
         from rayflow.pipeline.runners.ray.runner import RayRunner  # before Ray, which reads its environment
         from tests.pipeline.helpers import run_data
 
-        ray.init(
-            "local",
-            num_cpus=samplers + 3,
-            log_to_driver=False,
-            include_dashboard=False,
-            object_store_memory=2**28,
-        )
+        with without_metadata_queries():
+            ray.init(
+                "local",
+                num_cpus=samplers + 3,
+                log_to_driver=False,
+                include_dashboard=False,
+                object_store_memory=2**28,
+            )
         driver, marks, done = psutil.Process(), dict[str, dict[str, Any]](), 0
         (gcs,) = (each for each in driver.children(recursive=True) if each.name() == "gcs_server")
 

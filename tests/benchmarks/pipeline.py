@@ -32,6 +32,7 @@ from rayflow.models.vllm.settings import use_all_cores
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.runners.ray.cloud_metadata import without_metadata_queries
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.rewards.classifier.reward import ClassifierReward
 from tests.benchmarks.fresh import in_fresh_process
@@ -158,7 +159,8 @@ def run_stream(arguments: argparse.Namespace) -> dict[str, Any]:
     with tempfile.TemporaryDirectory() as scratch:
         ready = Path(scratch, "ready")
         environment = {"env_vars": {"BENCHMARK_READY": str(ready)}}
-        ray.init(log_to_driver=False, include_dashboard=False, runtime_env=environment)
+        with without_metadata_queries():
+            ray.init(log_to_driver=False, include_dashboard=False, runtime_env=environment)
         plan = plan_of(arguments, scratch)
         plan.stages["sample"].__class__ = NotesReady
         runner = RayRunner(plan.config.compute, plan.config.root / "logs")
@@ -178,7 +180,8 @@ def run_direct(arguments: argparse.Namespace) -> dict[str, Any]:
     """The same as `run_bare` in a Ray worker."""
     import ray
 
-    ray.init(log_to_driver=False, include_dashboard=False)
+    with without_metadata_queries():
+        ray.init(log_to_driver=False, include_dashboard=False)
     return ray.get(
         ray.remote(num_cpus=1, num_gpus=int(arguments.device == "cuda"))(run_bare).remote(arguments)
     )

@@ -19,7 +19,9 @@ import pyarrow.parquet as pq
 import yaml
 
 from rayflow.config import RunConfig, load_config
+from rayflow.pipeline.runners.ray.cloud_metadata import write_bootstrap_config
 from rayflow.storage.artifact import Artifact
+from tests.cluster.head import NO_REPORT
 from tests.pipeline.conftest import cheerful
 
 
@@ -94,6 +96,9 @@ class Job:
     whole: bool = False
     environment: dict[str, str] = field(default_factory=dict)
 
+    def __post_init__(self) -> None:
+        write_bootstrap_config(self.home)
+
     @classmethod
     def of(cls, settings: dict, home: Path, **more: object) -> Job:
         """Written to a file, as a person would have it."""
@@ -106,7 +111,7 @@ class Job:
         """What marks every process of this job, and keeps it to itself."""
         kept = {key: value for key, value in os.environ.items() if not key.startswith("RAY_")}
         own = {"HOME": str(self.home), "RAY_TMPDIR": str(self.home), "PYTHONPATH": str(ROOT)}
-        return kept | own | RAY | self.environment
+        return kept | own | RAY | NO_REPORT | self.environment
 
     def start(self) -> subprocess.Popen[str]:
         """Run it, in a session of its own, its output in a file."""

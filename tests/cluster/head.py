@@ -18,7 +18,11 @@ from pathlib import Path
 import psutil
 import requests
 
+from rayflow.pipeline.runners.ray.cloud_metadata import write_bootstrap_config
+
 ROOT = Path(__file__).parents[2]
+NO_REPORT = {"RAY_USAGE_STATS_REPORT_URL": ""}
+"""A head that `ray.init` has not started would report to Ray's server that statistics are off."""
 _SERVED = {"RAY_agent_register_timeout_ms": "300000", "RAY_worker_niceness": "0", "PYTHONUNBUFFERED": "1"}
 
 
@@ -63,10 +67,11 @@ def ray_head(
         tempfile.mkdtemp(prefix="rf-", dir="/tmp")
     )  # short: a socket's path has 107 characters at most
     home = folder / "home"
-    home.mkdir()
+    write_bootstrap_config(home)
     dropped = ("RAY_", "RAYFLOW_")
     env = {key: value for key, value in os.environ.items() if not key.startswith(dropped)}
     env |= {"HOME": str(home), "PYTHONPATH": str(ROOT), "RAY_USAGE_STATS_ENABLED": "0"}
+    env |= NO_REPORT
     env |= {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": token} if token else {"RAY_AUTH_MODE": "disabled"}
     gcs, dashboard, client, agent, grpc, metrics = _free_ports(6)
     options = {

@@ -15,6 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from rayflow.pipeline.runners.ray.cloud_metadata import write_bootstrap_config
+from tests.cluster.head import NO_REPORT
+
 ROOT = Path(__file__).parents[2]
 CONFIG = """
 ClusterName=test
@@ -109,7 +112,8 @@ def two_nodes():
     }
     env = {key: value for key, value in env.items() if not key.lower().endswith("_proxy")}
     env |= {"PATH": path, "HOME": str(folder), "PYTHONPATH": str(ROOT), "RAY_TMPDIR": str(folder)}
-    env |= {"SLURM_CONF": str(folder / "slurm.conf"), "OMP_NUM_THREADS": "1"}
+    write_bootstrap_config(folder)
+    env |= {"SLURM_CONF": str(folder / "slurm.conf"), "OMP_NUM_THREADS": "1"} | NO_REPORT
     with (folder / "daemons.log").open("w") as log:
         process = subprocess.Popen(
             [*isolated, "bash", "-c", START, "-", folder], env=env, stdout=log, stderr=log

@@ -19,6 +19,7 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
+from rayflow.pipeline.runners.ray.cloud_metadata import write_bootstrap_config
 from tests.buckets.servers import s3_server
 from tests.cluster.head import ray_head
 from tests.conftest import tiny_tokenizer
@@ -40,6 +41,7 @@ SMALL_TICKETS = (
     "--set=compute.runner=local",
 )
 """For the configuration that `init` writes."""
+KILLED_GENERATION = ("--set=name=killed-generation", "--set=output=resumed.csv")
 
 
 class User:
@@ -95,6 +97,13 @@ def write_data(folder: Path) -> None:
             for text, rating in (("a joy", 5 + number), ("so dull", 1 + number))
         )
         _write_lines(folder / f"rated-{day}.jsonl", ratings)
+        votes = (
+            {"question": f"story {i}", "response": text, "rating": rating}
+            for i in range(3)
+            for text, ratings in (("a joy", (5, 5, 2 + number)), ("so dull", (1, 3)))
+            for rating in ratings
+        )
+        _write_lines(folder / f"votes-{day}.jsonl", votes)
     _write_lines(folder / "stories.jsonl", ({"prompt": f"story {i}"} for i in range(20)))
     tickets = (f"the {kind} {i},{kind}\n" for i in range(20) for kind in ("film", "play"))
     (folder / "tickets.csv").write_text("Subject,Category\n" + "".join(tickets))
@@ -207,6 +216,15 @@ def store_since_1720bd38(user: User) -> None:
     project.calls("run", "run.yaml", *SMALL_TICKETS)
 
 
+def store_since_b396a0cf(user: User) -> None:
+    """What the fourth release could not store."""
+    user.calls("generate", "generation.yaml")
+    user.calls("generate", "generation.yaml", *KILLED_GENERATION, killed_at="sampled:3")
+    for day in DAYS[:2]:
+        user.calls("refresh", "votes.yaml", "--date", day)
+        user.calls("refresh", "recipe.yaml", "--date", day)
+
+
 def pack(folder: Path, archive: Path) -> None:
     """The folder in one file, without what the tests do not read."""
 
@@ -221,11 +239,11 @@ def pack(folder: Path, archive: Path) -> None:
 
 def main(checkout: str) -> None:
     """See the module."""
-    commit = ["git", "-C", checkout, "rev-parse", "--short", "HEAD"]
+    commit = ["git", "-C", checkout, "rev-parse", "--short=8", "HEAD"]
     name = subprocess.run(commit, capture_output=True, text=True, check=True).stdout.strip()
     with tempfile.TemporaryDirectory(prefix="stored-") as scratch:
         folder, home = Path(scratch, "work"), Path(scratch, "home")
-        home.mkdir()
+        write_bootstrap_config(home)
         write_data(folder)
         (folder / MADE_IN).write_text(str(folder))
         user = User(folder, Path(checkout).absolute(), home)
@@ -233,6 +251,7 @@ def main(checkout: str) -> None:
         store_since_3ebf7c1(user)
         store_since_b232e47e(user)
         store_since_1720bd38(user)
+        store_since_b396a0cf(user)
         pack(folder, HERE / f"{name}.tar.xz")
     told = subprocess.run(
         [sys.executable, HERE / "describe.py"],

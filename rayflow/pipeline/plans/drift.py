@@ -50,7 +50,10 @@ def start_steps(config: RunConfig, for_training: bool = False) -> list[Step]:
     distributions = TopLogprobsStage(
         name=logprobs, inputs=(sample,), model=model, precision=precision, pool=_pool(config)
     )
-    return [(prompts,), (_sample(config, sample, (name,), model),), (distributions,)]
+    responses = _sample(config, sample, (name,), model)
+    if for_training:
+        responses.seed = config.train.stay_close_seed
+    return [(prompts,), (responses,), (distributions,)]
 
 
 def _has_quantized_targets(config: RunConfig) -> bool:

@@ -16,6 +16,7 @@ from rayflow.core.options import KindOptions, build
 from rayflow.engines.base import SamplingOptions
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
+from rayflow.pipeline.checks.accepted import stored_accepted_warning
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import benchmark_steps, training_source
@@ -86,7 +87,7 @@ def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
         options = options.model_copy(
             update={"choose": options.choose.model_copy(update={"limits": config.limits})}
         )
-    steps = [] if options.choose is None else _validation(config)
+    steps = _validation(config) if options.validates else []
     validated = tuple(stage.name for step in steps for stage in step)
     steps += start_steps(config, for_training=True) if options.stay_close else []
     common: dict[str, Any] = {
@@ -99,6 +100,7 @@ def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
         "max_restarts": config.compute.max_restarts,
         "validation": Validation.of(config, validated) if validated else None,
         "ordinary": STAY_STAGES[1:] if options.stay_close else (),
+        "warning": partial(stored_accepted_warning, config) if config.source == "sampled" else None,
     }
     if not options.searches:
         return [*steps, (TrainStage(**common),)]
@@ -110,7 +112,7 @@ def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
         **common,
         measuring=partial(_candidate_steps, config, validated),
         rewards=config.rewards,
-        set_aside="valid-prompts" if config.prompts.validation is None else None,
+        set_aside="valid-prompts" if validated and config.prompts.validation is None else None,
         start_is_baseline=baselines == {model},
     )
     return [*steps, (search,)]
@@ -118,6 +120,9 @@ def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
 
 def _candidate_steps(config: RunConfig, baseline: tuple[str, ...], model: str) -> list[Step]:
     """A candidate's responses to the validation prompts, its drift, and its win rate."""
+    drift = policy_steps(config, model) if config.measures_drift else []
+    if not baseline:
+        return on_trainer_nodes(config.compute, drift)
     prompts, reward = baseline[0], config.rewards[0]
     answer = sample_stage(
         config, "valid-sample-policy", (prompts,), model, validation_sampling(config), "policy"
@@ -127,7 +132,6 @@ def _candidate_steps(config: RunConfig, baseline: tuple[str, ...], model: str) -
     *compare, verdict = _verdict(
         config, reward, "valid-verdict", "valid-compare", baseline, _names(prompts, policy)
     )
-    drift = policy_steps(config, model) if config.measures_drift else []
     return on_trainer_nodes(config.compute, [policy, *compare, *drift, verdict])
 
 
@@ -244,7 +248,8 @@ def _evaluation(config: RunConfig, trained: Place) -> list[Step]:
         config, reward, "evaluate", "eval-compare", _names(prompts, baseline), _names(prompts, policy)
     )
     steps = [(held_out,), baseline, sum(compare, policy), verdict]
-    for name, second in config.evaluate.rewards.items():
+    deciding = [baseline, policy]
+    for place, (name, second) in enumerate(config.evaluate.rewards.items()):
         sides = [
             _scored(config, second, stage, f"{side}-score-{name}", prompts)
             for side, stage in (("baseline", baseline[0]), ("policy", answer))
@@ -253,6 +258,22 @@ def _evaluation(config: RunConfig, trained: Place) -> list[Step]:
         steps += _verdict(
             config, second, f"verdict-{name}", f"compare-{name}", *(_names(prompts, s) for s in sides)
         )
+        deciding = deciding if place else sides
+    return steps + _against_original(config, prompts, sampling, deciding)
+
+
+def _against_original(
+    config: RunConfig, prompts: str, sampling: SamplingOptions, sides: list[Step]
+) -> list[Step]:
+    """The baseline and the policy, each against `evaluate.original_model`, under the deciding reward."""
+    if config.evaluate.original_model is None:
+        return []
+    model, reward = resolve_model(config.evaluate.original_model), config.rewards[0]
+    answer = sample_stage(config, "original-sample", (prompts,), model, sampling, "baseline")
+    steps = [original := _scored(config, reward, answer, "original-score", prompts)]
+    for name, side in zip(("baseline", "policy"), sides, strict=True):
+        names = _names(prompts, original), _names(prompts, side)
+        steps += _verdict(config, reward, f"original-verdict-{name}", f"original-compare-{name}", *names)
     return steps
 
 

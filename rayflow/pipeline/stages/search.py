@@ -21,7 +21,7 @@ from rayflow.core.options import KindOptions, build
 from rayflow.core.rows import Row
 from rayflow.core.verdict_rules import Rule
 from rayflow.errors import DivergedError
-from rayflow.evaluation.limits import broken_limits
+from rayflow.evaluation.limits import check_limits
 from rayflow.evaluation.verdict import Comparison, model_verdict
 from rayflow.models.resolve import CHECKSUMS, fetched
 from rayflow.pipeline.comparison import comparison_of, seen_prompts
@@ -34,7 +34,17 @@ from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.files import read_json, replacing, write_json
 from rayflow.storage.paths import Place, delete, move
 from rayflow.training.memory import model_size
-from rayflow.training.search import DIVERGED, Candidate, first_rate, next_point, rate_text, unmeasured, winner
+from rayflow.training.search import (
+    DIVERGED,
+    Candidate,
+    contenders,
+    first_rate,
+    next_point,
+    rate_text,
+    tie_margin,
+    unmeasured,
+    winner,
+)
 
 if TYPE_CHECKING:
     from rayflow.losses.base import Needs
@@ -50,7 +60,7 @@ class SearchStage(TrainStage):
     """The train stage of a run that chooses under limits.
 
     Attributes:
-        measuring: the steps that measure a model; the last one is its `EvaluateStage`.
+        measuring: the steps that measure a model; with validation, the last one is its `EvaluateStage`.
         rewards: all of the run's, for their guards.
         set_aside: the stage with training prompts that validate instead; None with `prompts.validation`.
         start_is_baseline: whether the starting model needs no measuring, as the candidates are compared with it.
@@ -96,7 +106,9 @@ class SearchStage(TrainStage):
             if not candidates:
                 candidates.append(self._start(context))
             elif point := next_point(candidates, options, guess, num_steps):
-                self._delete_losers(folder, candidates, winner(candidates), point[0])
+                self._delete_losers(
+                    folder, candidates, [winner(candidates), *contenders(candidates)], point[0]
+                )
                 rate, scale = point
                 if scale < 1 and (reason := self._why_not_averaged(folder, rate)):
                     context.console.print(f"[yellow]No averages are tried:[/] {verbatim(reason)}.")
@@ -122,6 +134,8 @@ class SearchStage(TrainStage):
         start = Candidate(learning_rate=None, scale=0.0, win_rate=0.5, drift=0.0)
         if self.start_is_baseline:
             return start
+        if not self.options.validates:
+            return replace(start, drift=None)
         return self._measured(context, start, self.model, context.artifact.folder / "search" / "start")
 
     def _candidate(
@@ -150,6 +164,8 @@ class SearchStage(TrainStage):
             try:
                 result = self._train(tracked, replace(job, options=options, output_dir=training), num_steps)
             except DivergedError:
+                if self.options.rates and not self.options.validates:  # no other rate will ever be tried
+                    raise
                 return replace(candidate, broken={DIVERGED: "the loss or its gradient is not finite"})
             write_json(training / _TRAINED, result)
         candidate = replace(candidate, training_seconds=time.monotonic() - begin)
@@ -157,21 +173,27 @@ class SearchStage(TrainStage):
 
     def _measured(self, context: StageContext, candidate: Candidate, model: str, folder: Place) -> Candidate:
         choose, steps, begin = self.options.choose, self.measuring(model), time.monotonic()
-        artifacts, verdict = context.run_steps(steps, folder), steps[-1][0]
-        assert isinstance(verdict, EvaluateStage) and choose is not None and choose.limits is not None
+        assert choose is not None and choose.limits is not None
+        artifacts = context.run_steps(steps, folder) if steps else {}
         rewards, drift = [build("reward", each) for each in self.rewards], drift_of(artifacts)
+        candidate = replace(candidate, drift=drift.kl if drift else None)
+        if not self.options.validates:
+            broken = check_limits(choose.limits, (), drift, rewards).broken
+            return replace(candidate, broken=broken, validation_seconds=time.monotonic() - begin)
+        verdict = steps[-1][0]
+        assert isinstance(verdict, EvaluateStage)
         comparison = self._comparison(context, verdict, artifacts)
-        decided = model_verdict(
-            [comparison], broken_limits(choose.limits, answered_rows(verdict, artifacts), drift, rewards)
-        )
         result = comparison.result
+        is_confirmed = len(rewards) > 1 and result.win_rate > 0.5
+        limits = check_limits(choose.limits, answered_rows(verdict, artifacts), drift, rewards, is_confirmed)
+        decided = model_verdict([comparison], limits.broken)
         # The model's own failures are losses.
         answered = result.num_prompts / (result.num_prompts + comparison.num_failed)
         return replace(
             candidate,
             **{name: getattr(result, name) * answered for name in ("win_rate", "low", "high")},
             reward=result.policy_reward,
-            drift=drift.kl if drift else None,
+            tie_margin=tie_margin(result.win_rate, result.low, result.high),
             broken=decided.broken,
             reasons=decided.reasons,
             validation_seconds=time.monotonic() - begin,
@@ -193,14 +215,19 @@ class SearchStage(TrainStage):
         return why_not_averaged(self.model, _model(folder, rate, 1.0))
 
     def _delete_losers(
-        self, folder: Place, candidates: Sequence[Candidate], best: Candidate, next_rate: float | None
+        self,
+        folder: Place,
+        candidates: Sequence[Candidate],
+        kept: Sequence[Candidate],
+        next_rate: float | None,
     ) -> None:
-        """Keep `best`, and the trained models that may still be averaged."""
+        """Delete all but `kept`, and the trained models that may still be averaged."""
+        rates = {next_rate, *(each.learning_rate for each in kept)}
         for each in candidates[1:]:
             assert each.learning_rate is not None
             delete(_training(folder, each.learning_rate) / "checkpoints")
-            is_needed = each.scale == 1 and each.learning_rate in (best.learning_rate, next_rate)
-            if each is not best and not is_needed:
+            is_needed = each.scale == 1 and each.learning_rate in rates
+            if each not in kept and not is_needed:
                 delete(_model(folder, each.learning_rate, each.scale), first=(CHECKSUMS,))
 
     def _keep(self, folder: Place, candidates: Sequence[Candidate]) -> dict[str, Any]:
@@ -214,7 +241,7 @@ class SearchStage(TrainStage):
                 write_start(self.model, target)
             else:
                 move(_model(folder, best.learning_rate, best.scale), target, last=(CHECKSUMS,))
-        self._delete_losers(folder, candidates, candidates[0], None)
+        self._delete_losers(folder, candidates, (), None)
         if best.learning_rate is None:
             return {"num_steps": 0, "last": {}}
         training = _training(folder, best.learning_rate)

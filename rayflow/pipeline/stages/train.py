@@ -7,7 +7,7 @@ the reference's log-probabilities are NaN otherwise, and responses in no pair ar
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -64,6 +64,7 @@ class TrainStage(WholeStage):
         validation: by what the checkpoint is chosen; None keeps the last one.
         objective: what the model puts out for a response.
         ordinary: the stages that hold `StartResponse` rows, for `stay_close`.
+        warning: makes a sentence about the data from the run's artifacts, or "".
     """
 
     groups: tuple[str, ...]
@@ -74,6 +75,7 @@ class TrainStage(WholeStage):
     validation: Validation | None = None
     objective: Objective = "policy"
     ordinary: tuple[str, ...] = ()
+    warning: Callable[[dict[str, Artifact]], str] | None = None
 
     orders: ClassVar[int] = 1
     """Groups that are one item, shown in another order (see `TrainJob.orders`)."""
@@ -136,6 +138,8 @@ class TrainStage(WholeStage):
         units = units_of(loss, lengths)
         if not units.sum():
             raise StageError(_NOTHING_TO_TRAIN_ON[loss.unit])
+        if self.warning is not None and (warning := self.warning(context.artifacts)):
+            context.console.print(f"[yellow]{verbatim(warning)}[/]", soft_wrap=True, highlight=False)
         judge = None
         if self.validation is not None and self.options.validates_checkpoints:
             rows = [context.artifacts[name] for name in self.validation.inputs]
@@ -152,6 +156,8 @@ class TrainStage(WholeStage):
             "num_groups": len(lengths.prompt) // self.orders,
             "num_trained": int(np.count_nonzero(units)) // self.orders,
             "num_pairs": int(lengths.num_pairs.sum()),
+            "num_tokens": self.options.num_epochs
+            * int((lengths.prompt + lengths.response_total)[units > 0].sum()),
             "unshared": unshared,
         }
         return job, per_epoch * self.options.num_epochs, sizes
@@ -163,6 +169,8 @@ class TrainStage(WholeStage):
             raise DataError(
                 "train.stay_close has no ordinary prompt that fits the model: set evaluate.drift.prompts."
             )
+        if seed := self.options.stay_close_seed:  # a short training reads only the first rows
+            table = table.take(np.random.default_rng(seed).permutation(len(table)))
         with replacing(path := context.artifact.folder / "ordinary.parquet") as pending:
             pq.write_table(table, pending)
         return path

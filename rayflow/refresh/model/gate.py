@@ -16,7 +16,7 @@ from rayflow.evaluation.limits import guard_rates, reward_parts
 from rayflow.evaluation.verdict import Outcome
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.history import BenchmarkChange, ModelResult
+from rayflow.refresh.history import BenchmarkChange, ModelResult, Standing
 from rayflow.refresh.model.serving import relative_path
 from rayflow.report.win_rate import answered
 from rayflow.rewards.base import reward_needs
@@ -86,6 +86,7 @@ def judge_model(run: RunConfig, version: int, path: str, options: PromoteOptions
                 *_risen_guards(run, options.max_guard_rise),
             )
         status = "held_back" if reasons else "promoted"
+    original = choice.get("original", {})
     return ModelResult(
         version=version,
         status=status,
@@ -99,7 +100,16 @@ def judge_model(run: RunConfig, version: int, path: str, options: PromoteOptions
         benchmarks=tuple(_change(name, each) for name, each in benchmarks.items()),
         reasons=reasons,
         report=str(run.root / "report.html"),
+        drift=(summary.get("drift") or {}).get("kl"),
+        max_drift=run.limits.max_drift,
+        standing=_standing(original.get("policy")),
+        baseline_standing=_standing(original.get("baseline")),
+        warnings=tuple(f"Model {version}: {each}." for each in choice.get("warnings", ())),
     )
+
+
+def _standing(result: dict[str, Any] | None) -> Standing | None:
+    return Standing(win_rate=result["win_rate"], low=result["low"], high=result["high"]) if result else None
 
 
 def _objections(choice: dict[str, Any]) -> dict[str, str]:
@@ -120,11 +130,11 @@ def standing_objections(choice: dict[str, Any], options: PromoteOptions, limits_
         Rule.OPINION_LOSS: (False, "remove that reward from evaluate.rewards"),
         Rule.BENCHMARK_LOSS: (options.max_benchmark_drop != "auto", "set refresh.promote.max_benchmark_drop"),
     }
-    # Both keys together ask for neither a better model nor a check for damage.
-    allows_drift = options.min_win_rate < 0.5 and not options.check_collapse
-    lifted = {"max_drift": allows_drift, "max_guard_rise": options.max_guard_rise != "auto"}
+    lifted = {"max_drift": options.allows_drift, "max_guard_rise": options.max_guard_rise != "auto"}
     for name in choice["broken"]:
-        overrides[name] = lifted.get(name, not options.check_collapse), f"relax {limits_key}.{name}"
+        faults = " and ".join(choice.get("faults", {}).get(name, ()))
+        advice = (f"add {faults} to {limits_key}.allow, or " if faults else "") + f"relax {limits_key}.{name}"
+        overrides[name] = lifted.get(name, not options.check_collapse), advice
     for name, text in _objections(choice).items():
         is_lifted, setting = overrides.get(name, (False, ""))
         if not is_lifted:

@@ -2,30 +2,46 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
+import numpy as np
 from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.config.load import as_settings
-from rayflow.config.refresh import RefreshConfig
+from rayflow.config.refresh import PromoteOptions, RefreshConfig
 from rayflow.core.rows import Prompt
 from rayflow.core.schema import schema_of
 from rayflow.models.chat.episode import episodes_of, with_episodes
+from rayflow.pairing.labels import without_poor_ties
+from rayflow.pipeline.checks.accepted import accepted_warning
+from rayflow.pipeline.method import Method
+from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.reuse import Shelf
 from rayflow.pipeline.rounds import round_config, starting_at
+from rayflow.pipeline.stages.drift import START_STAGES
+from rayflow.pipeline.token_count import computed_tokens
 from rayflow.pipeline.user_code.changes import CurrentCode
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.retention import remove_groups, training_run
+from rayflow.refresh.history import ModelResult, Standing, TrainingResult
+from rayflow.refresh.model.continual import plan_training
+from rayflow.refresh.model.gate import judge_model
+from rayflow.refresh.model.serving import INITIAL, Pointer
+from rayflow.refresh.retention import is_model_removed, remove_groups, training_run
+from rayflow.refresh.table.changes import Attempt
 from rayflow.refresh.table.delta import PreferenceTable
-from rayflow.refresh.table.export import export
+from rayflow.refresh.table.export import export, table_rows
 from rayflow.refresh.table.recipe import TODO_LAYOUT, internal_chat
 from rayflow.refresh.todo import line
 from rayflow.report.data_set import CARD
-from rayflow.storage.files import read_json
+from rayflow.storage.artifact import fingerprint
+from rayflow.storage.files import numbers, read_json
 from rayflow.storage.paths import Place, delete_remains, new_folder
+from rayflow.training.options import MAY_BE_WANTED
 
 
 class Training:
@@ -35,21 +51,28 @@ class Training:
         config: the refresh's.
         folder: the table's.
         version: which.
-        in_service: the model to compare with, and to start from unless `start_from` is "base"; None without
+        pointer: names the model to compare with, and to start from unless `start_from` is "base"; None without
             `refresh.promote`.
     """
 
     def __init__(
-        self, config: RefreshConfig, folder: RefreshFolder, version: int, in_service: str | None = None
+        self, config: RefreshConfig, folder: RefreshFolder, version: int, pointer: Pointer | None = None
     ) -> None:
-        self._folder, self._version, self._redoes = folder, version, in_service is not None
-        if in_service is not None and config.refresh.promote is not None:
-            start = in_service if config.refresh.promote.start_from == "service" else config.model
-            evaluate = config.evaluate.against(in_service, config.model)
+        self._folder, self._version, self._pointer = folder, version, pointer
+        self.plan = plan_training(config, folder, version, pointer)
+        config, ids = self.plan.config, self.plan.rows.ids
+        is_continual = config.refresh.continual is not None
+        if pointer is not None and config.refresh.promote is not None:
+            start = pointer.model if config.refresh.promote.start_from == "service" else config.model
+            evaluate = config.evaluate.against(pointer.model, config.model)
+            if is_continual and pointer.version != INITIAL:
+                evaluate = evaluate.model_copy(update={"original_model": config.model})
             config = config.model_copy(update={"model": start, "evaluate": evaluate})
-        if config.train.learning_rate == "auto":
+        if config.train.learning_rate == "auto" and not (is_continual and pointer):
             config = starting_at(config, _last_winner(folder, version))
-        self.config = train_config(config, folder, version)
+        selection = "" if ids is None else fingerprint({"ids": sorted(ids)})[:8]
+        self._groups = folder.groups(version, selection)
+        self.config = train_config(config, folder, version, selection)
         # By the plan: another one, say without `train.choose`, may have numbered its training otherwise.
         self._artifacts = build_run_plan(self.config).artifacts
 
@@ -62,7 +85,7 @@ class Training:
     def is_done(self) -> bool:
         """Whether this very training has been run to its end. The copy that it reads is there only until then."""
         code = CurrentCode(self.config.on_code_change)
-        if self._folder.groups(self._version).exists() or not self._artifacts["train"].committed:
+        if self._groups.exists() or not self._artifacts["train"].committed:
             return False
         return _ended(self.config) and not any(map(code.changes_in, self._artifacts.values()))
 
@@ -75,12 +98,83 @@ class Training:
         Raises:
             BusyError: another process is training on this version.
         """
-        (_write_given if self.config.source == "given" else _write)(self._folder, self._version)
+        console.print(self.plan.description, highlight=False, soft_wrap=True)
+        if not (self._groups / CARD).exists():
+            delete_remains(self._groups)
+            (self._write_given if self.config.source == "given" else self._write)()
         plan = build_run_plan(self.config)
-        stored = (name for name, artifact in plan.artifacts.items() if self._redoes and artifact.exists)
+        stored = (name for name, artifact in plan.artifacts.items() if self._pointer and artifact.exists)
         outdated = [name for name in stored if plan.artifacts[name].changes(plan.identities[name])]
+        if self._pointer is not None and not outdated:
+            self._reuse_responses(plan)
         job.run(self.config, console, force=outdated, retry_failed=retry_failed)
         remove_groups(self._folder, self._version)
+
+    def warning(self) -> str:
+        """See `accepted_warning`. The run cannot check that: it gets only the accepted responses."""
+        return accepted_warning(self.plan.config, self._rows())
+
+    def _reuse_responses(self, plan: Plan) -> None:
+        """Take what unchanged models have computed for earlier nights. Scores are not taken: a server may change."""
+        shelf = Shelf()
+        for version in sorted(numbers(self._folder.models), reverse=True)[:2]:
+            if version < self._version and not is_model_removed(self._folder, version):
+                shelf.add(training_run(self._folder, version))
+        shelf.fill(plan, (*START_STAGES, "eval-prompts", "eval-sample-sft", "original-sample"))
+
+    def result(self, options: PromoteOptions | None) -> ModelResult:
+        """The verdict on the finished run (see `judge_model`), with the record of its training."""
+        result = judge_model(self.config, self._version, str(self.model), options)
+        is_first = self._pointer is not None and self._pointer.version == INITIAL
+        if is_first and result.win_rate is not None and result.low is not None and result.high is not None:
+            result = replace(
+                result, standing=Standing(win_rate=result.win_rate, low=result.low, high=result.high)
+            )
+        choice, rows = read_json(self.config.root / "summary.json")["choice"], self.plan.rows
+        trained = {each["learning_rate"]: each for each in choice["candidates"] if each["scale"] == 1}
+        rate = choice["learning_rate"] or min(trained)
+        judged = choice if choice["learning_rate"] else trained[rate]
+        sampling = Attempt(self._folder.attempts / self._folder.record(self._version).attempt).run
+        training = TrainingResult(
+            num_rows=rows.total,
+            num_replayed=rows.num_replayed,
+            versions=None if rows.ids is None else list(rows.versions),
+            tokens=computed_tokens(sampling) + computed_tokens(self.config.root),
+            settings=self.plan.settings,
+            learning_rate=rate,
+            stay_close=self.config.train.stay_close,
+            drift=trained[rate]["drift"] if trained else result.drift,
+            failed=[*judged["reasons"], *judged["broken"]],
+        )
+        return replace(result, training=training)
+
+    def _rows(self) -> Iterator[dict[str, Any]]:
+        method = Method(self.plan.config)
+        for row in table_rows(PreferenceTable(self._folder.table), self._version, self.plan.rows.ids):
+            # The row may have been paired for another loss.
+            if method.imitates_best and not method.pairing_asks and row["pairs"]:
+                row["pairs"] = without_poor_ties(np.array(row["pairs"]), np.array(row["rewards"])).tolist()
+            yield row
+
+    def _write(self) -> None:
+        """The copy that the training reads."""
+        table, record = PreferenceTable(self._folder.table), self._folder.record(self._version)
+        try:
+            export(table, record, self._groups, "groups", self._rows())
+        except OSError:
+            if not self._groups.exists():  # another call was faster, with the same rows
+                raise
+
+    def _write_given(self) -> None:
+        """The same of given responses: each prompt with its episodes, which get the table's rewards."""
+        columns = [*schema_of(Prompt).names, "responses", "thoughts", "rewards"]
+        with new_folder(self._groups, last=(CARD,)) as pending:
+            (pending / "data").mkdir(parents=True)
+            with open(pending / "data" / "train.jsonl", "w", encoding="utf-8") as file:
+                file.writelines(
+                    line(_with_rewards({name: row[name] for name in columns})) for row in self._rows()
+                )
+            (pending / CARD).write_text(f"The prompts and responses of version {self._version}.\n")
 
 
 def _last_winner(folder: RefreshFolder, version: int) -> float | None:
@@ -90,12 +184,14 @@ def _last_winner(folder: RefreshFolder, version: int) -> float | None:
     return next(filter(None, (choice.get("learning_rate") for choice in choices)), None)
 
 
-def train_config(config: RefreshConfig, folder: RefreshFolder, version: int) -> RunConfig:
+def train_config(
+    config: RefreshConfig, folder: RefreshFolder, version: int, selection: str = ""
+) -> RunConfig:
     """The run that trains on a version: the refresh's own loss, reference and evaluation, the table's responses."""
     # "score: always" is any refresh's, whatever its file says; a run on given responses samples nothing to score.
     data = as_settings(config)
     del data["refresh"], data["score"]
-    groups = folder.groups(version)
+    groups = folder.groups(version, selection)
     is_given = (
         config.source == "given"
     )  # the table's texts would lose the turns and the token ids of episodes
@@ -110,6 +206,11 @@ def train_config(config: RefreshConfig, folder: RefreshFolder, version: int) -> 
     # What the sampler said of its tokens is not in the table: texts are encoded anew, and the reference reads them.
     data["reference"]["source"] = "recompute"
     _leave_out_sampling(data, config)
+    if config.train.searches and not config.train.validates:
+        data["prompts"]["validation"] = None
+    if config.refresh.continual is None and config.prompts.evaluation and not config.train.searches:
+        # A table from before `continual` keeps its gate.
+        data["evaluate"]["limits"] = data["evaluate"]["limits"] or {"enforce": [*MAY_BE_WANTED]}
     run = RunConfig.model_validate(data)
     # As it is run, and stored: with the overrides of its one round.
     return round_config(run, 1, run.model)
@@ -126,32 +227,6 @@ def _leave_out_sampling(data: dict[str, Any], config: RefreshConfig) -> None:
             "sources": [],
             "engine": config.policy_engine.model_dump(mode="json"),
         }
-
-
-def _write(folder: RefreshFolder, version: int) -> None:
-    """The copy that the training reads, if it is not there yet."""
-    groups = folder.groups(version)
-    if not (groups / CARD).exists():
-        delete_remains(groups)
-        try:
-            export(PreferenceTable(folder.table), folder.record(version), groups, "groups")
-        except OSError:
-            if not groups.exists():  # another call was faster, with the same rows
-                raise
-
-
-def _write_given(folder: RefreshFolder, version: int) -> None:
-    """The same of given responses: each prompt with its episodes, which get the table's rewards."""
-    if ((groups := folder.groups(version)) / CARD).exists():
-        return
-    delete_remains(groups)
-    columns = [*schema_of(Prompt).names, "responses", "thoughts", "rewards"]
-    with new_folder(groups, last=(CARD,)) as pending:
-        (pending / "data").mkdir(parents=True)
-        with open(pending / "data" / "train.jsonl", "w", encoding="utf-8") as file:
-            for batch in PreferenceTable(folder.table).batches(version, columns):
-                file.writelines(line(_with_rewards(row)) for row in batch.to_pylist())
-        (pending / CARD).write_text(f"The prompts and responses of version {version}.\n")
 
 
 def _with_rewards(row: dict[str, Any]) -> Prompt:

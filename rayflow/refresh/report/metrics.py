@@ -5,14 +5,16 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from functools import partial
+from typing import get_args
 
 from rayflow.notifications.delivery import deliver
 from rayflow.notifications.notifier import warn_of_failures
 from rayflow.notifications.options import NotifyOptions
 from rayflow.notifications.transports import request
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.history import Entry
+from rayflow.refresh.history import Entry, Health
 from rayflow.refresh.model.serving import read_pointer
+from rayflow.refresh.report.service_chart import service_states
 from rayflow.refresh.report.text import is_success, last_night
 
 FILE = "metrics.prom"
@@ -23,6 +25,11 @@ _HELP = {
     "last_night_status": "1 for the status of the last refresh, 0 for the others.",
     "last_night_start_timestamp_seconds": "Start time of the last refresh.",
     "last_night_duration_seconds": "Duration of the last refresh.",
+    "health": "1 for the health of the last finished refresh, 0 for the others.",
+    "models_held_back": "Models that were held back since the model in service.",
+    "model_win_rate": "Win rate of the served model against model 0, as of the last refresh.",
+    "model_drift": "Drift of the served model from model 0, as of the last refresh.",
+    "last_night_tokens": "Tokens that the last refresh computed.",
     "table_version": "The latest promoted table version.",
     "table_promoted_timestamp_seconds": "Promotion time of the latest promoted version.",
     "table_prompts": "Prompts in the latest promoted version.",
@@ -74,6 +81,14 @@ def _samples(folder: RefreshFolder, entries: Sequence[Entry]) -> Iterator[Sample
             yield "last_night_status", {"status": status}, float(night.status == status)
         yield "last_night_start_timestamp_seconds", {}, night.started
         yield "last_night_duration_seconds", {}, night.finished and night.finished - night.started
+    if ended := next((each for each in reversed(entries) if each.health), None):
+        for health in get_args(Health):
+            yield "health", {"health": health}, float(ended.health == health)
+    for state in service_states(entries)[-1:]:
+        yield "models_held_back", {}, state.night.num_held_back
+        yield "model_win_rate", {}, state.standing.win_rate if state.standing else None
+        yield "model_drift", {}, state.drift
+        yield "last_night_tokens", {}, state.tokens
     if (version := folder.latest) is not None:
         whole = folder.record(version).measures["whole"]
         yield "table_version", {}, version

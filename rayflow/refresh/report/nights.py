@@ -11,7 +11,15 @@ from urllib.parse import quote
 from rayflow.core import formatting as words
 from rayflow.refresh.history import Entry
 from rayflow.refresh.model.serving import Pointer
-from rayflow.refresh.report.text import UNFINISHED, headline, is_success, last_night, model_text, reasons_of
+from rayflow.refresh.report.text import (
+    UNFINISHED,
+    headline,
+    health_text,
+    is_success,
+    last_night,
+    model_text,
+    reasons_of,
+)
 from rayflow.report.page import Card, strict
 from rayflow.storage.paths import Place
 
@@ -90,7 +98,11 @@ class Nights:
             readers = "have no version yet" if self.latest is None else f"get version {self.latest}"
             return f"{headline(night)} Readers {readers}."
         first = headline(night) if night.status == "unchanged" else ""
-        return " ".join(filter(None, (first, of_version, model_text(night.model) if night.model else "")))
+        return " ".join(
+            filter(
+                None, (first, of_version, model_text(night.model) if night.model else "", health_text(night))
+            )
+        )
 
     def cards(self, of_version: list[Card]) -> list[Card]:
         """The version's cards; the last gives way to the win rate of the newest model, if there is one."""
@@ -119,6 +131,7 @@ class Nights:
             content |= {"date": night.date, "promoted": False, "reasons": reasons_of(night)}
         content |= {
             "status": night and night.status,
+            "health": night and night.health,
             "last_night": night and night.to_dict(),
             "last_success": success and success.finished,
             "model_in_service": self.pointer and self.pointer.model,

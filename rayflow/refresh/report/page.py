@@ -17,6 +17,7 @@ from rayflow.refresh.report import text as night_text
 from rayflow.refresh.report.charts import night_figures
 from rayflow.refresh.report.failing_rows import FailingRows, failing_rows
 from rayflow.refresh.report.nights import Nights
+from rayflow.refresh.report.service_chart import service_figure
 from rayflow.refresh.report.version_details import Distributions, VersionDetails
 from rayflow.refresh.table.changes import COLUMNS, NEW, PROMPT, Attempt
 from rayflow.refresh.table.delta import PreferenceTable
@@ -281,6 +282,7 @@ def page(data: RefreshReport | None, nights: Nights | None = None) -> str:
         }
     if nights is not None:
         values |= {"lead": nights.lead(values["lead"]), "cards": nights.cards(values["cards"])}
+        values["service_figure"] = service_figure(nights.entries)
         values["notes"] = nights.last.warnings if nights.last else ()
         values |= {"history_figures": [], "night_figures": night_figures(nights.entries), "text": night_text}
     return render_template("refresh.html.j2", **values)

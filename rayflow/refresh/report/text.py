@@ -31,8 +31,21 @@ def moment(seconds: float) -> str:
 def status_text(entry: Entry) -> str:
     """Such as "held back", or what an operator did."""
     if entry.action == "refresh":
-        return entry.status.replace("_", " ")
+        is_telling = entry.health == "stalled" or (entry.health and entry.status == "held_back")
+        return (f"{entry.status}: {entry.health}" if is_telling else entry.status).replace("_", " ")
     return entry.action.replace("_", " ") + ("" if entry.status == "done" else f" {entry.status}")
+
+
+def health_text(entry: Entry) -> str:
+    """Whether a night that has held something back needs a person; "" for other nights."""
+    if entry.health == "stalled":
+        return (
+            f"Stalled: {words.count(entry.num_held_back, 'model')} in a row did not pass the gate. If their gains were "
+            "too small to confirm, add evaluation prompts. Otherwise add harder prompts, or check the reward."
+        )
+    if entry.health == "problem" and entry.status == "held_back":
+        return "Something is wrong: a check has failed. Read the reasons and the report."
+    return "Nothing better tonight, and no sign of a fault." if entry.health == "nothing_better" else ""
 
 
 def headline(entry: Entry) -> str:
@@ -97,6 +110,7 @@ def message(entry: Entry) -> str:
     results += [model_text(entry.model)] if entry.model else []
     reasons = reasons_of(entry)
     lines = [*reasons, *results] if entry.status in UNFINISHED else [*results, *reasons]
+    lines += filter(None, [health_text(entry)])
     lines += [f"Warning: {each}" for each in entry.warnings]
     if entry.deploy is not None:
         lines.append("The deploy hook " + ("succeeded." if entry.deploy == "deployed" else "failed."))

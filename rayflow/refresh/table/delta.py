@@ -282,6 +282,11 @@ class PreferenceTable:
         return next(e["version"] for e in entries if e.get("rayflow.attempt") == attempt)
 
     @_retried
+    def versions_by_attempt(self) -> dict[str, int]:
+        """The version that each attempt wrote."""
+        return {e["rayflow.attempt"]: e["version"] for e in self._open().history() if "rayflow.attempt" in e}
+
+    @_retried
     def attempt_of(self, version: int) -> str | None:
         """The attempt that wrote a version; None of the empty one, and of a clean-up."""
         entries: list[dict[str, Any]] = self._open().history()

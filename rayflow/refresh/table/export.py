@@ -7,11 +7,12 @@ prompt, its target, responses, pairs and scores together. rayflow's own layouts 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 from typing import Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from rayflow.errors import ConfigError, DataError
 from rayflow.models.chat.template import ChatOptions
@@ -42,8 +43,14 @@ _READ = (
 )
 
 
-def export(table: PreferenceTable, record: VersionRecord, folder: Place, format: str) -> int:
-    """Write a version to a folder that does not exist yet; returns how many rows.
+def export(
+    table: PreferenceTable,
+    record: VersionRecord,
+    folder: Place,
+    format: str,
+    rows: Iterable[dict[str, Any]] | None = None,
+) -> int:
+    """Write a version, or these `rows` of it, to a folder that does not exist yet; returns how many rows.
 
     Raises:
         ConfigError: an unknown format, a folder that is not empty, or prompts of both forms, which do not fit one
@@ -56,9 +63,9 @@ def export(table: PreferenceTable, record: VersionRecord, folder: Place, format:
         raise ConfigError(f"{folder} is not empty; give a new directory.")
     sampling = record.settings.get("sampling", {}).get("sample", {})
     chat = ChatOptions.model_validate(sampling.get("chat", {}))
-    rows = (
-        as_shown(row, chat) for batch in table.batches(record.version, _READ) for row in batch.to_pylist()
-    )
+    if rows is None:
+        rows = map(_without_ties, table_rows(table, record.version))
+    rows = (as_shown(row, chat) for row in rows)
     made = (each for row in rows for each in (_pairs(row) if format == "trl" else as_group(row)))
     first = next(made, None)
     if first is None:
@@ -71,6 +78,20 @@ def export(table: PreferenceTable, record: VersionRecord, folder: Place, format:
         return write_data_set(chain([first], made), schema, pending, _words(record))
 
 
+def table_rows(
+    table: PreferenceTable, version: int, ids: Collection[str] | None = None
+) -> Iterator[dict[str, Any]]:
+    """What an export reads of a version's rows, or of those with these ids."""
+    where = None if ids is None else pc.field("prompt_id").isin(sorted(ids))
+    return (row for batch in table.batches(version, _READ, where) for row in batch.to_pylist())
+
+
+def _without_ties(row: dict[str, Any]) -> dict[str, Any]:
+    """A tie's label is random."""
+    kept = [place for place, margin in enumerate(row["margins"]) if margin != 0]
+    return row | {name: [row[name][place] for place in kept] for name in ("pairs", "margins")}
+
+
 def _has_metadata(table: PreferenceTable, version: int) -> bool:
     return any(any(batch.column("metadata").to_pylist()) for batch in table.batches(version, ["metadata"]))
 
@@ -78,8 +99,7 @@ def _has_metadata(table: PreferenceTable, version: int) -> bool:
 def _pairs(row: dict[str, Any]) -> Iterator[dict[str, Any]]:
     origin = {name: row[name] for name in ("prompt_id", "policy", "date")}
     for (chosen, rejected), margin in zip(row["pairs"], row["margins"], strict=True):
-        if margin != 0:  # a tie's label is random
-            yield {**trl_pair(row, chosen, rejected), "margin": margin, **origin}
+        yield {**trl_pair(row, chosen, rejected), "margin": margin, **origin}
 
 
 def _schema(first: dict[str, Any], format: str) -> pa.Schema:

@@ -35,6 +35,9 @@ SCOPES = {"whole": "the whole table", "fresh": "the new rows"}
 MIN_PEERS = 20
 """Fewer promoted rows of one model are too few to compare new rows with."""
 
+_NEW_TOPIC = "the new prompts differ from earlier ones, and the reward scores earlier responses as it did"
+_CONVERGED = "the trained model's responses vary less, and the reward scores earlier responses as it did"
+
 Service = Literal["initial", "promoted", "chosen"]
 """How the sampling model came into service: by the configuration, by the gate, or by a person."""
 
@@ -58,6 +61,7 @@ class Evidence:
         has_carried: whether the version has rows of the last promoted one.
         rescored: how far the rewards of promoted responses have changed, in standard deviations; None if not checked.
         reversed: the fraction of their pairs that an edited reward orders the other way; None if not checked.
+        is_continual: whether `refresh.continual` is set.
     """
 
     whole: Measures
@@ -76,6 +80,7 @@ class Evidence:
     has_carried: bool = False
     rescored: Mean | None = None
     reversed: Mean | None = None
+    is_continual: bool = False
 
     @property
     def scopes(self) -> dict[str, Measures]:
@@ -116,12 +121,13 @@ def judge(options: GateOptions, seen: Evidence) -> list[Verdict]:
     """Every check that is switched on and can be made."""
     if not seen.whole.rows:  # nothing else can be said of an empty table
         return [*_counts(options, seen)]
+    topic = _NEW_TOPIC if _has_steady_recipe(options, seen) else ""
     return [
         *_counts(options, seen),
         *_levels(options, seen),
         *_rescoring(options, seen),
         *_reordering(options, seen),
-        *_drifts(options, seen),
+        *(_excused(each, topic if _is_default(each) else "") for each in _drifts(options, seen)),
     ]
 
 
@@ -142,6 +148,7 @@ def _counts(options: GateOptions, seen: Evidence) -> Iterator[Verdict]:
 
 def _levels(options: GateOptions, seen: Evidence) -> Iterator[Verdict]:
     """Means that must lie on the right side of a limit."""
+    has_converged = seen.service == "promoted" and _has_steady_recipe(options, seen)
     for scope, found in seen.scopes.items():
         where = _where(scope)
         checks: tuple[tuple[str, Mean, str], ...] = (
@@ -154,7 +161,23 @@ def _levels(options: GateOptions, seen: Evidence) -> Iterator[Verdict]:
             limit = getattr(options, name)
             if limit is not None:
                 reason = f"{sentence.format(words.percent(mean.value))} {where}"
-                yield _verdict(name, scope, mean.value, limit, Z * mean.error, reason, "share")
+                verdict = _verdict(name, scope, mean.value, limit, Z * mean.error, reason, "share")
+                is_expected = (
+                    has_converged and name in ("min_distinct", "min_paired") and _is_default(verdict)
+                )
+                yield _excused(verdict, _CONVERGED if is_expected else "")
+
+
+def _has_steady_recipe(options: GateOptions, seen: Evidence) -> bool:
+    """Whether only the prompts, or a model that has passed the model gate, can have changed the rows."""
+    is_vetted = not seen.model_changed or seen.service in ("promoted", "chosen")
+    is_steady = any(verdict.passed for verdict in _rescoring(options, seen))
+    return seen.is_continual and is_steady and is_vetted and not seen.sampling_changed
+
+
+def _is_default(verdict: Verdict) -> bool:
+    """A limit that the user has chosen is not waived for a new topic or a converged model."""
+    return verdict.limit == getattr(GateOptions(), verdict.check)
 
 
 def _where(scope: str) -> str:
@@ -296,6 +319,19 @@ class Findings:
         """Whether every check passed."""
         return all(verdict.passed for verdict in self.verdicts)
 
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """A sentence for each reason that has waived a check without an improvement."""
+        waived = {
+            note: {each.check for each in self.verdicts if each.note == note}
+            for note in (_NEW_TOPIC, _CONVERGED)
+        }
+        return tuple(
+            f"The gate waived {' and '.join(sorted(names))}: {note}."
+            for note, names in waived.items()
+            if names
+        )
+
     def measures(self) -> dict[str, Any]:
         """As JSON, by scope."""
         return {scope: found.to_dict() for scope, found in self.evidence.scopes.items()}
@@ -314,6 +350,7 @@ class AttemptFacts:
         rescore: scores some rows of a version again; see `rescored_changes`.
         reward: what the recipe's reward is made of.
         has_earlier_policies: whether it has scored the responses of earlier models again.
+        is_continual: see `Evidence`.
     """
 
     wanted: int
@@ -325,6 +362,7 @@ class AttemptFacts:
     rescore: Callable[[int], np.ndarray] | None = None
     reward: Mapping[str, Any] = field(default_factory=dict)
     has_earlier_policies: bool = False
+    is_continual: bool = False
 
 
 @dataclass(frozen=True, eq=False)
@@ -404,6 +442,7 @@ def examine(
             model_changed=tried.recipe.changed_part(replace(last, policy=policy)) == "policy",
             sampling_changed=last.sampling != tried.recipe.sampling,
             service=tried.service,
+            is_continual=tried.is_continual,
             has_carried=fresh.rows < whole.rows,
         )
         if tried.rescore is not None and _needs_rescoring(options, evidence):

@@ -28,6 +28,7 @@ from rayflow.pipeline.runners.base import Metrics, OnStep
 from rayflow.pipeline.runners.executors import RAY_DATA, RAY_TRAIN, RESIDENT, record_executor
 from rayflow.pipeline.runners.ray.auth import keep_token_private, make_private_token, open_to_others
 from rayflow.pipeline.runners.ray.checkpoints import is_begun_by_ray_train
+from rayflow.pipeline.runners.ray.cloud_metadata import without_metadata_queries
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, listening
 from rayflow.pipeline.runners.ray.lost_nodes import reporting_lost_nodes
 from rayflow.pipeline.runners.ray.monitor import (
@@ -95,7 +96,10 @@ class RayRunner:
             has_gpus = any(pool.num_gpus for pool in (self._compute.train, *(stage.pool for stage in stages)))
             polls = {name: os.environ.get(name, value) for name, value in _FEWER_POLLS.items()}
             try:
-                with environment({} if self._elsewhere or has_gpus else malloc_tunables() | polls):
+                with (
+                    environment({} if self._elsewhere or has_gpus else malloc_tunables() | polls),
+                    without_metadata_queries(),
+                ):
                     context = ray.init(
                         # "local", for with None Ray would join a cluster that someone else runs on this machine.
                         address=self._address,

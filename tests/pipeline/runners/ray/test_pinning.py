@@ -14,7 +14,9 @@ import pytest
 
 from rayflow.config import ComputeOptions, PoolOptions, RunConfig
 from rayflow.errors import ConfigError
+from rayflow.pipeline.runners.ray.cloud_metadata import write_bootstrap_config
 from rayflow.pipeline.runners.ray.runner import RayRunner
+from tests.cluster.head import NO_REPORT
 from tests.pipeline.conftest import prompt_file, settings  # noqa: F401
 from tests.pipeline.helpers import run_data
 
@@ -23,7 +25,8 @@ def on_a_cluster(program: str, folder: Path, *arguments: str, timeout: int = 300
     """What a program beside this file prints last, and under `printed` all of it."""
     # Another test of this process may have asked for tokens, and the program's home holds none.
     token = {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": secrets.token_hex(32)}
-    environment = {**os.environ, **token, "HOME": str(folder)}
+    write_bootstrap_config(folder)
+    environment = {**os.environ, **token, **NO_REPORT, "HOME": str(folder)}
     environment.pop("RAY_ADDRESS", None)
     done = subprocess.run(
         [sys.executable, "-m", f"tests.pipeline.runners.ray.{program}", str(folder), *arguments],

@@ -1,0 +1,125 @@
+"""The plan of a night's training under `refresh.continual`: its rows, its settings, and whether it searches.
+
+The plan is a function of the table and of the earlier models' records, so a resumed night makes the same one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import date, timedelta
+from typing import Any
+
+from rayflow.config.refresh import RefreshConfig
+from rayflow.core.formatting import count
+from rayflow.core.options import build
+from rayflow.losses.base import needs
+from rayflow.pipeline.stages.set_aside import num_set_aside
+from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.history import ModelResult
+from rayflow.refresh.model.gate import read_models
+from rayflow.refresh.model.replay import TrainingRows, ids_by_version, new_and_replayed
+from rayflow.refresh.model.serving import Pointer
+from rayflow.refresh.model.tuning import next_tuning
+from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.storage.artifact import fingerprint
+from rayflow.training.options import ChoiceOptions
+from rayflow.training.search import rate_text
+
+MIN_VALIDATION_PROMPTS = 16
+"""On fewer, a search chooses by chance."""
+
+
+@dataclass(frozen=True)
+class TrainingPlan:
+    """What a night trains.
+
+    Attributes:
+        config: the refresh's, with tonight's `train` block.
+        settings: the fingerprint of the user's own training settings. A change ends what earlier nights have tuned.
+        notes: sentences on tonight's settings.
+    """
+
+    config: RefreshConfig
+    rows: TrainingRows
+    settings: str
+    notes: tuple[str, ...] = ()
+
+    @property
+    def description(self) -> str:
+        rows = self.rows
+        replayed = f" ({rows.num_new:,} new, {rows.num_replayed:,} replayed)" if rows.num_replayed else ""
+        return " ".join(filter(None, (f"Training on {count(rows.total, 'row')}{replayed}.", *self.notes)))
+
+
+def plan_training(
+    config: RefreshConfig, folder: RefreshFolder, version: int, pointer: Pointer | None
+) -> TrainingPlan:
+    """For one table version. `pointer` is None without `refresh.promote`."""
+    options, promote, first_day = config.refresh.continual, config.refresh.promote, None
+    if options is not None and options.days is not None:
+        first_day = str(date.fromisoformat(folder.record(version).date) - timedelta(days=options.days - 1))
+    needs_pairs = needs(build("loss", config.train.loss)).unit == "pairs"
+    ids = ids_by_version(PreferenceTable(folder.table), version, needs_pairs, first_day)
+    usable = frozenset(key for keys in ids.values() for key in keys)
+    rows = TrainingRows(usable if first_day else None, tuple(sorted(ids)), len(usable))
+    plan = TrainingPlan(config, rows, fingerprint({"train": config.train.identity(), "model": config.model}))
+    if options is None or promote is None or pointer is None:
+        return plan
+
+    models = [each.result for each in read_models(folder) if each.result.version < version]
+    num_held_back = sum(each.version > pointer.version for each in models)
+    periods, rest = divmod(num_held_back, promote.stalled_after)
+    # After 7, 14, 28, ... nights: a stall gets new attempts, and their average cost falls.
+    is_stalled = rest == 0 and periods.bit_count() == 1
+    if options.rows == "new" and promote.start_from == "service":
+        rows = new_and_replayed(
+            ids,
+            learned_versions(pointer, models),
+            models[-1].version if models else 0,
+            backlog=max(options.backlog, promote.stalled_after) if is_stalled else options.backlog,
+            replay=options.replay,
+            seed=config.seed + version,
+        )
+    plan = replace(plan, rows=rows)
+    return _tuned(plan, models, version, is_stalled) if rows.total else plan
+
+
+def learned_versions(pointer: Pointer, models: Sequence[ModelResult]) -> set[int]:
+    """The table versions whose rows the model in service, or a model that it continues, has trained on."""
+    trainings, learned = {each.version: each.training for each in models}, set[int]()
+    for served in pointer.lineage():
+        training = trainings.get(served.version)
+        versions = None if training is None else training.versions
+        learned.update(range(served.version + 1) if versions is None else versions)
+    return learned
+
+
+def _tuned(plan: TrainingPlan, models: Sequence[ModelResult], version: int, is_stalled: bool) -> TrainingPlan:
+    config, train = plan.config, plan.config.train
+    options, promote = config.refresh.continual, config.refresh.promote
+    assert options is not None and promote is not None
+    last = models[-1].training if models else None
+    last = last if last is not None and last.settings == plan.settings else None
+    max_drift = config.limits.max_drift if config.measures_drift and not promote.allows_drift else None
+    min_weight = train.stay_close or (options.stay_close if max_drift else 0.0)
+    tuning = next_tuning(last, plan.rows.total, min_weight, max_drift)
+    update: dict[str, Any] = {}
+    notes = [tuning.reason]
+    if train.learning_rate == "auto" and train.choose is not None:
+        can_validate = config.prompts.validation or num_set_aside(plan.rows.total) >= MIN_VALIDATION_PROMPTS
+        rate = None if is_stalled else tuning.learning_rate
+        choose: dict[str, Any] = {"first_rate": rate or train.choose.first_rate}
+        if options.search == "always" or (rate is None and can_validate):
+            notes.append("A search chooses the learning rate.")
+        else:
+            choose |= {"max_trainings": 1, "validate_models": train.validates_checkpoints}
+            notes += [f"The learning rate is {rate_text(rate)}."] if rate else []
+        update["choose"] = train.choose.model_copy(update=choose)
+    elif train.choose is None and max_drift:
+        update["choose"] = ChoiceOptions(baseline="sft", limits=config.limits, validate_models=False)
+    if tuning.stay_close:
+        update |= {"stay_close": tuning.stay_close, "stay_close_seed": version}
+        notes.append(f"The weight of stay_close is {tuning.stay_close:g}.")
+    config = config.model_copy(update={"train": train.model_copy(update=update)})
+    return replace(plan, config=config, notes=tuple(notes))

@@ -1,0 +1,54 @@
+"""A night's learning rate and weight of `stay_close`, which follow from the last training's result."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from rayflow.core.verdict_rules import Rule
+from rayflow.refresh.history import TrainingResult
+from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT
+
+_NEAR_LIMIT, _FAR_FROM_LIMIT = 0.7, 0.4
+"""Fractions of `max_drift`."""
+_MAX_WEIGHT_FACTOR = 8
+_LOSSES = {Rule.LOSS, Rule.MEAN_LOSS, Rule.OPINION_LOSS, Rule.BENCHMARK_LOSS, DIVERGED}
+
+
+@dataclass(frozen=True)
+class Tuning:
+    """The settings of one training.
+
+    Attributes:
+        learning_rate: None leaves it to the first guess.
+        reason: a sentence if a setting has changed since the last training.
+    """
+
+    learning_rate: float | None
+    stay_close: float
+    reason: str = ""
+
+
+def next_tuning(
+    last: TrainingResult | None, num_rows: int, min_weight: float, max_drift: float | None
+) -> Tuning:
+    """Each kind of failure changes the setting that helps against it, so no night repeats a failed training."""
+    if last is None:
+        return Tuning(None, min_weight)
+    used = last.drift / max_drift if max_drift and last.drift is not None else 0.0
+    rate_factor, weight_factor, reason = 1.0, 1.0, ""
+    if _LOSSES.intersection(last.failed) or set(last.failed) - {*Rule, "max_drift"}:
+        rate_factor, reason = 0.5, "The last training did harm."
+    elif last.drift is not None and last.drift < NEGLIGIBLE_DRIFT and last.failed:
+        rate_factor, reason = 2.0, "The last training hardly changed the model."
+    if used > 1:
+        # Adam's steps keep their size under any weight, so the weight alone cannot remove their noise.
+        rate_factor = min(rate_factor, 0.7, max(0.25, used**-0.5))
+        weight_factor, reason = 2.0, "The last training exceeded the limit on drift."
+    elif used > _NEAR_LIMIT:
+        weight_factor, reason = 2.0, reason or "The last training came near the limit on drift."
+    elif used < _FAR_FROM_LIMIT:
+        weight_factor = 0.5
+    # The exponent is that of the first guess.
+    rate = last.learning_rate * rate_factor * (last.num_rows / num_rows) ** 0.25
+    weight = min(max(min_weight, weight_factor * last.stay_close), _MAX_WEIGHT_FACTOR * min_weight)
+    return Tuning(float(f"{rate:.2e}"), weight, reason)

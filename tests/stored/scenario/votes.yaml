@@ -1,0 +1,3 @@
+extends: rated.yaml
+name: votes
+prompts: {train: {path: "votes-{date}.jsonl"}}
