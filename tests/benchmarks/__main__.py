@@ -17,6 +17,7 @@ NAMES = (
     "rounds",
     "online",
     "tables",
+    "nights",
     "sample",
     "lora",
     "score",

@@ -8,10 +8,11 @@ from dataclasses import replace
 import pytest
 from pydantic import TypeAdapter
 
+from rayflow.core.compatibility import as_given
 from rayflow.core.options import MemberOptions, build
 from rayflow.core.rows import Responses
 from rayflow.evaluation.drift import Drift
-from rayflow.evaluation.limits import broken_limits
+from rayflow.evaluation.limits import check_limits
 from rayflow.training.options import LimitOptions
 
 LEVEL = Drift(
@@ -30,9 +31,13 @@ def sentence(i: int) -> str:
     return f"town{i} " + " ".join(f"word{i}x{j}" for j in range(11))
 
 
-def broken(
-    after, num_prompts: int = 12, drift=LEVEL, reward=None, columns=lambda i: {}, **limits
-) -> dict[str, str]:
+def broken(*arguments, **settings) -> dict[str, str]:
+    return checked(*arguments, **settings).broken
+
+
+def checked(
+    after, num_prompts: int = 12, drift=LEVEL, reward=None, columns=lambda i: {}, is_confirmed=False, **limits
+):
     def row(i: int, text: str) -> Responses:
         return Responses(
             prompt_id=str(i),
@@ -45,7 +50,7 @@ def broken(
 
     pairs = [(row(i, after(i)), row(i, sentence(i))) for i in range(num_prompts)]
     rewards = [build("reward", TypeAdapter(MemberOptions).validate_python(reward))] if reward else []
-    return broken_limits(LimitOptions(**limits), pairs, drift, rewards)
+    return check_limits(LimitOptions(**limits), pairs, drift, rewards, is_confirmed)
 
 
 def test_a_new_shared_phrase_is_found_on_a_few_prompts_and_can_be_allowed() -> None:
@@ -149,3 +154,43 @@ def test_the_ordinary_prompts_count_with_any_reward(change, limit) -> None:
     drift = replace(LEVEL, **change)
     assert list(broken(sentence, drift=drift, reward="exact")) == [limit]
     assert broken(sentence, drift=drift, **{limit: None}) == {}
+
+
+FAULTS = {
+    "shortening": lambda i: f"town{i}",
+    "copying": lambda i: f"Describe town{i} in a few words w{i} x{i}",
+    "loops": lambda i: f"town{i} " * 12,
+    "identical": lambda i: f"words {sentence(100 + i // 2)}",
+    "off_topic": lambda i: " ".join(f"z{i}x{j}" for j in range(12)),
+}
+REWARD_MODEL = {"kind": "classifier", "model": "org/reward"}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_each_fault_is_lifted_alone(fault) -> None:
+    assert list(checked(FAULTS[fault]).faults.values()) == [[fault]]
+    lifted = checked(FAULTS[fault], allow=[fault])
+    assert lifted.warnings and not lifted.broken
+    assert broken(FAULTS[fault], allow=[each for each in FAULTS if each != fault])
+
+
+@pytest.mark.parametrize("trust", [{"reward": OWN}, {"reward": REWARD_MODEL, "is_confirmed": True}])
+def test_a_trusted_reward_may_ask_only_for_shorter_responses_and_copying(trust) -> None:
+    assert [name for name, after in FAULTS.items() if not broken(after, **trust)] == ["shortening", "copying"]
+    assert all(broken(after, reward=REWARD_MODEL) for after in FAULTS.values())
+    assert "100% of responses are empty" in broken(lambda i: " ", **trust)["max_fault_rise"]
+    terse = replace(LEVEL, policy_tokens=20)
+    assert broken(sentence, drift=terse, **trust) and not broken(
+        sentence, drift=terse, allow=["ordinary_shortening"]
+    )
+
+
+@pytest.mark.parametrize(
+    ("fault", "limit"), [("shortening", "min_length_ratio"), ("copying", "max_fault_rise")]
+)
+def test_a_limit_that_the_user_wrote_holds_even_at_its_default_value(fault, limit) -> None:
+    for settings in ({}, {limit: getattr(LimitOptions(), limit)}):
+        limits = LimitOptions(**settings)
+        stored = limits.model_dump(mode="json")
+        for form in (settings, stored, as_given(limits, stored)):
+            assert list(broken(FAULTS[fault], reward=OWN, **form)) == list(settings)

@@ -10,7 +10,17 @@ from pydantic import ValidationError
 
 from rayflow.core.verdict_rules import Rule
 from rayflow.training.options import TrainOptions
-from rayflow.training.search import DIVERGED, Candidate, first_rate, next_point, rate_text, winner
+from rayflow.training.search import (
+    DIVERGED,
+    Candidate,
+    contenders,
+    first_rate,
+    next_point,
+    rate_text,
+    tie_margin,
+    why_hopeless,
+    winner,
+)
 
 START = Candidate(learning_rate=None, scale=0.0, win_rate=0.5, drift=0.0)
 
@@ -151,3 +161,43 @@ def test_a_wrong_rate_gets_one_message(rate) -> None:
     with pytest.raises(ValidationError, match="a list of such numbers, or auto") as error:
         TrainOptions(learning_rate=rate)
     assert error.value.error_count() == 1
+
+
+def measured(rate, win_rate, drift, width=0.1):
+    margin = tie_margin(win_rate, win_rate - width, win_rate + width)
+    return Candidate(learning_rate=rate, win_rate=win_rate, drift=drift, tie_margin=margin)
+
+
+def test_among_models_that_tie_the_one_with_less_drift_wins() -> None:
+    best, calm, timid = (
+        measured(8e-5, 0.828, 0.026),
+        measured(4e-5, 0.819, 0.014),
+        measured(1e-5, 0.76, 0.001),
+    )
+    assert winner([START, best, calm, timid]) is calm
+    assert contenders([START, best, calm, timid]) == [best, calm]
+    assert winner([START, measured(8e-5, 0.828, 0.026, width=0.01), calm]) is not calm
+    assert winner([START, replace(best, tie_margin=0), calm]) is not calm  # as an earlier release stored it
+
+
+@pytest.mark.parametrize(
+    ("start_drift", "limit", "num_rates", "reason"),
+    [(0.049, "max_drift", 1, "already has a drift of 0.049"), (0.0, "max_phrase_rise", 2, "alike break")],
+)
+def test_a_search_that_no_rate_can_save_stops_early(start_drift, limit, num_rates, reason) -> None:
+    candidates = [replace(START, drift=start_drift)]
+    while point := next_point(candidates, TrainOptions(learning_rate="auto"), 1e-5, 16):
+        drift = start_drift + 0.01
+        candidates.append(
+            Candidate(learning_rate=point[0], scale=point[1], win_rate=0.7, drift=drift, broken={limit: "x"})
+        )
+    assert len({each.learning_rate for each in candidates[1:]}) == num_rates
+    assert reason in why_hopeless(candidates, 0.05)
+
+
+def test_without_validation_one_training_is_scaled_until_it_keeps_the_limits() -> None:
+    options = TrainOptions(learning_rate="auto", choose={"validate_models": False})
+    far = Candidate(learning_rate=1e-5, drift=0.08, broken={"max_drift": "too far"})
+    near = Candidate(learning_rate=1e-5, scale=0.7, drift=0.04)
+    assert next_point([START, far], options, 1e-5, 16) == (1e-5, 0.7)
+    assert next_point([START, far, near], options, 1e-5, 16) is None and winner([START, far, near]) is near

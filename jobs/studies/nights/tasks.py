@@ -47,12 +47,14 @@ def titles(table: Path) -> Task:
 
 
 def webnlg(study: Path) -> Task:
-    """From the WebNLG study's directory: 10 inputs of three or four facts a day, of new categories from night 6."""
+    """From the WebNLG study's directory: 10 inputs of three facts a day, of new categories from night 6."""
 
     def read(name: str, seen: str | None) -> Rows:
         rows = map(json.loads, (study / "data" / name).read_text(encoding="utf-8").splitlines())
-        kept = (row for row in rows if row["size"] <= 4 and row.get("seen") == seen)
-        return _shuffled([{key: row[key] for key in ("prompt", "references", "triples")} for row in kept])
+        # The smallest inputs are taken first. They run out, so some test prompts have four facts.
+        return sorted(
+            _shuffled([row for row in rows if row.get("seen") == seen]), key=lambda row: -row["size"]
+        )
 
     old, new = read("study-rso.jsonl", None), read("study-test.jsonl", "new category")
     days = [_take(old if night < 5 else new, 10) for night in range(NUM_NIGHTS)]

@@ -172,7 +172,8 @@ def _has_steady_recipe(options: GateOptions, seen: Evidence) -> bool:
     """Whether only the prompts, or a model that has passed the model gate, can have changed the rows."""
     is_vetted = not seen.model_changed or seen.service in ("promoted", "chosen")
     is_steady = any(verdict.passed for verdict in _rescoring(options, seen))
-    return seen.is_continual and is_steady and is_vetted and not seen.sampling_changed
+    has_model_gate = seen.is_continual and seen.service is not None
+    return has_model_gate and is_steady and is_vetted and not seen.sampling_changed
 
 
 def _is_default(verdict: Verdict) -> bool:

@@ -72,6 +72,7 @@ class Loop(Daily):
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         super().__init__(folder)
         self.win_rate, self.trained = 0.8, []
+        self.drift, self.broken, self.plans = 0.01, {}, []
         self.base: str | None = None
         self.meanwhile: Callable[[], object] = lambda: None
         settings = yaml.safe_load(self.path.read_text())
@@ -92,8 +93,14 @@ class Loop(Daily):
                 loop.trained.append((self.config.model, self.config.evaluate.baseline_model))
                 write_model(self.model, self.config.name, loop.base)
                 loop.meanwhile()
+                loop.plans.append(self.plan)
+                rate = getattr(self.config.train.choose, "first_rate", None) or 1e-5
                 summary = {"evaluation": evaluation(loop.win_rate), "start": self.config.model}
-                summary["choice"] = choice(loop.win_rate)
+                summary["choice"] = choice(loop.win_rate, loop.broken) | {
+                    "learning_rate": rate,
+                    "candidates": [],
+                }
+                summary["drift"] = {"kl": loop.drift}
                 write_json(self.config.root / "summary.json", summary)
 
         monkeypatch.setattr(night, "Training", Scripted)

@@ -1,0 +1,120 @@
+"""The models of the study on test prompts that no gate saw. Writes responses.jsonl and results.json."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import runpy
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from tasks import Rows, Task
+
+import rayflow
+from rayflow.config import RunConfig, load_config
+from rayflow.core.options import build
+from rayflow.core.rows import Prompt, cut_short
+from rayflow.models.chat.template import prompt_token_ids
+from rayflow.refresh import history
+from rayflow.refresh.folder import RefreshFolder
+from rayflow.rewards.base import close_reward, scores_of
+
+_STUDIES = Path(__file__).parents[1]
+
+
+async def responses_of(config: RunConfig, model: str, rows: Rows) -> Rows:
+    """For each prompt, the greedy response and a sample at the gate's temperature, with their rewards."""
+    engine, reward = build("engine", config.sample.engine), build("reward", config.rewards[0])
+    sampled = config.sample.drawing(1)
+    decodings = {"greedy": sampled.model_copy(update={"temperature": 0.0}), "sampled": sampled}
+
+    async def respond(number: int, row: dict[str, Any]) -> dict[str, Any]:
+        prompt = Prompt(
+            prompt_id=str(number),
+            prompt=row.get("prompt"),
+            messages=tuple(row.get("messages", ())),
+            target=None,
+        )
+        result: dict[str, Any] = {"prompt": number}
+        for name, sampling in decodings.items():
+            made = await engine.generate(
+                prompt_token_ids(engine.tokenizer, prompt, config.chat), sampling, number
+            )
+            (score,) = scores_of(reward, prompt, made.responses, cut_short(made.finish_reasons))
+            result |= {name: made.responses[0], f"{name} reward": float(score)}
+        return result
+
+    engine.setup(model)
+    reward.setup()
+    try:
+        return await asyncio.gather(*(respond(*each) for each in enumerate(rows)))
+    finally:
+        engine.close()
+        close_reward(reward)
+
+
+def measured(config: RunConfig, name: str, model: str, task: Task, text: Path) -> dict[str, Any]:
+    if not (path := Path(f"test-{name}.json")).exists():
+        perplexity = runpy.run_path(str(_STUDIES / "ifeval" / "perplexity.py"))["perplexity"]
+        rows = asyncio.run(responses_of(config, model, task.test))
+        path.write_text(json.dumps({"rows": rows, "perplexity": perplexity(model, text.read_text(), 8)}))
+    return json.loads(path.read_text())
+
+
+def measures_of(task: Task, rows: Rows) -> dict[str, list[float]]:
+    """One value for each prompt. All but the rewards are of the greedy responses, and never train or gate."""
+    values = {key: [row[key] for row in rows] for key in ("greedy reward", "sampled reward")}
+    pairs = [(row["greedy"], test) for row, test in zip(rows, task.test, strict=True)]
+    values["words"] = [len(text.split()) for text, _ in pairs]
+    if "references" in task.test[0]:
+        webnlg = runpy.run_path(str(_STUDIES / "webnlg" / "measures.py"))
+        values["chrf"] = [webnlg["chrf"](text, test["references"]) for text, test in pairs]
+        for name in ("all_entities", "invents"):
+            values[name] = [webnlg[name](text, test["triples"], test["references"]) for text, test in pairs]
+    return values
+
+
+def difference(first: list[float], second: list[float]) -> list[float]:
+    """The mean, and its 95% bootstrap interval over prompts."""
+    gains = np.subtract(first, second)
+    means = np.random.default_rng(0).choice(gains, (10_000, len(gains))).mean(axis=1)
+    return np.round([gains.mean(), *np.quantile(means, [0.025, 0.975])], 3).tolist()
+
+
+def nights() -> Rows:
+    rows = []
+    for entry in history.entries(RefreshFolder(Path("runs/nightly"))):
+        rows.append({"date": entry.date, "status": entry.status, "health": entry.health})
+        if (model := entry.model) and (training := model.training):
+            rows[-1] |= {"win_rate": model.win_rate, "drift": model.drift}
+            rows[-1] |= {
+                key: getattr(training, key) for key in ("num_rows", "tokens", "learning_rate", "stay_close")
+            }
+    return rows
+
+
+def compare(task: Task, text: Path) -> None:
+    config, one_run = load_config("run.yaml"), rayflow.open("runs/one-run")
+    served = {f"night-{each}": Path(f"days/2026-11-{each:02d}.done").read_text() for each in (3, 10)}
+    models = {"model-0": config.model, **served, "one-run": str(one_run.model)}
+    results = {name: measured(config, name, model, task, text) for name, model in models.items()}
+    values = {name: measures_of(task, each["rows"]) for name, each in results.items()}
+    summary = {
+        "means": {
+            name: {key: round(float(np.mean(each)), 3) for key, each in own.items()}
+            for name, own in values.items()
+        },
+        "perplexity": {name: round(each["perplexity"], 2) for name, each in results.items()},
+        "night-10 minus": {
+            name: {key: difference(values["night-10"][key], each) for key, each in values[name].items()}
+            for name in ("night-3", "one-run")
+        },
+        "nights": nights(),
+    }
+    lines = (
+        json.dumps({"model": name, **row}) + "\n" for name, each in results.items() for row in each["rows"]
+    )
+    Path("responses.jsonl").write_text("".join(lines))
+    Path("results.json").write_text(json.dumps(summary, indent=1) + "\n")
+    print(Path("results.json").read_text())
