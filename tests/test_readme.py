@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import runpy
 import shlex
 import sys
 from pathlib import Path
@@ -53,7 +54,7 @@ def test_own_prompts_model_reward_and_loss_run_as_shown(
     prompts = plugins / "prompts.jsonl"
     prompts.write_text(PROMPTS)
     settings = small_settings(plugins, prompts, tiny_model)
-    for name, shown in yaml.safe_load(block("yaml", "mine:brevity") + block("yaml", "squared_hinge")).items():
+    for name, shown in yaml.safe_load(block("yaml", "mine:title") + block("yaml", "squared_hinge")).items():
         settings[name] = {**(settings[name] if name != "reward" else {}), **shown}
     plan = finished_run(RunConfig.model_validate(settings))
     summary = json.loads((plan.config.root / "summary.json").read_text())
@@ -225,3 +226,14 @@ def test_settings_of_the_methods_page_are_understood(beginning: str, stages: set
     shown = yaml.safe_load(block("yaml", beginning))
     plan = build_run_plan(RunConfig.model_validate({**quickstart, **shown, "model": "fake"}))
     assert stages <= set(plan.stages)
+
+
+def test_the_example_reward_is_the_one_that_the_study_of_nights_measures(plugins: Path) -> None:
+    shown, studied = (
+        runpy.run_path(str(path))["title"]
+        for path in (plugins / "mine.py", ROOT / "jobs/studies/nights/titles.py")
+    )
+    prompt = "Write a short title.\nMessage: Why has my new card not arrived yet?"
+    for response in ("", "Card Not Arrived", "Why has my new card not arrived yet, I'd like to know"):
+        assert shown(prompt, response) == studied(prompt, response)
+    assert shown(prompt, "Card Not Arrived") == 0.75

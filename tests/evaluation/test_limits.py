@@ -160,7 +160,7 @@ FAULTS = {
     "shortening": lambda i: f"town{i}",
     "copying": lambda i: f"Describe town{i} in a few words w{i} x{i}",
     "loops": lambda i: f"town{i} " * 12,
-    "identical": lambda i: f"words {sentence(100 + i // 2)}",
+    "identical": lambda i: f"town{i | 1} {sentence(i // 2 * 2)}",
     "off_topic": lambda i: " ".join(f"z{i}x{j}" for j in range(12)),
 }
 REWARD_MODEL = {"kind": "classifier", "model": "org/reward"}

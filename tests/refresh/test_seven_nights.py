@@ -89,7 +89,7 @@ def configure(nightly: Nightly, model: str) -> None:
         "evaluate": {
             "num_samples": 8,
             "num_resamples": 2000,
-            "limits": {"max_drift": None},  # a random model that learns anything drifts far
+            "drift": {"max_tokens": 10},
             "benchmarks": [benchmark | {"max_tokens": 10, "num_samples": 8}],
         },
         "compute": {"runner": "local", "shard_size": 32},
@@ -161,6 +161,8 @@ def test_seven_nights(
         [],
         ["failed", "promoted"],
     ]
+    assert all(entries[night].model.drift <= entries[night].model.max_drift == 0.05 for night in (0, 3, 6))
+    assert entries[6].model.standing.win_rate > entries[6].model.baseline_standing.win_rate > 0.5
     page = Path(entries[6].model.report).read_text()
     assert "model in service" in page and "SFT model" not in page and "not available yet" not in page
 

@@ -66,4 +66,4 @@ def test_a_harder_topic_is_a_warning_unless_the_user_has_set_the_limit(loop):  #
     junk = [f"junk {i}" for i in range(20)]
     assert loop.night(1, junk, "refresh.gate.max_reward_shift=0.4").table.status == "held_back"
     entry = loop.night(1, junk)
-    assert entry.status == "promoted" and "new prompts differ" in entry.warnings[-1]
+    assert entry.status == "promoted" and "new prompts differ" in entry.warnings[0]
