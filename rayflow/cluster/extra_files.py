@@ -28,7 +28,7 @@ _SYSTEM = ("/bin", "/dev", "/etc", "/lib", "/proc", "/sbin", "/sys", "/usr")
 _SECRET_FILE = re.compile(
     r"secrets|passwords|service.account|^(api.?)?keys?\.|\.(pem|key|p12|env)$", re.IGNORECASE
 )
-_NOT_FILES = frozenset({"name", "runs_dir", "path", "model", "baseline_model"})
+_NOT_FILES = frozenset({"name", "runs_dir", "path", "model", "baseline_model", "original_model"})
 """Settings that are no file, or whose files are sent or reported in another way."""
 _COMMANDS = frozenset({"args", "deploy"})
 

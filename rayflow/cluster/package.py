@@ -46,7 +46,7 @@ _MADE = re.compile(r"\{\w+\}")
 _SKIP = shutil.ignore_patterns("__pycache__", "*.pyc", ".*")
 _RESERVED = ("rayflow", "config.yaml", INPUTS, WHEELS)
 
-_MODEL_KEYS = ("model", "baseline_model")
+_MODEL_KEYS = ("model", "baseline_model", "original_model")
 _RUN_KEYS = (("policy", "run"), ("baseline", "run"))
 
 

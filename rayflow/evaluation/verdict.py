@@ -118,12 +118,10 @@ def model_verdict(
     else:
         reasons[Rule.UNCOMPARED] = "The model was not compared with another one on held-out prompts."
 
-    if reasons.keys() & _LOSSES:
+    if (broken and comparisons) or reasons.keys() & _LOSSES:
         outcome = Outcome.WORSE
     elif reasons.keys() & _NO_MEASURE:
         outcome = Outcome.UNMEASURED
-    elif broken:
-        outcome = Outcome.WORSE
     else:
         outcome = Outcome.UNCLEAR if reasons else Outcome.BETTER
     return ModelVerdict(outcome, reasons, dict(broken))

@@ -7,7 +7,7 @@ from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place
 
-_MANIFESTS = ("*/manifest.json", "*/search/*/*/manifest.json", "*/search/*/*/*/manifest.json")
+_MANIFESTS = ("*/manifest.json", "*-train/search/start/*/manifest.json", "*-train/search/*/*/*/manifest.json")
 
 
 def computed_tokens(run: Place) -> int:

@@ -32,6 +32,11 @@ def print_dry_run(work: Refresh, pointer: Pointer | None, console: Console) -> N
             "A new model replaces it if the lower bound of its win rate is above "
             f"{words.percent(promote.min_win_rate)} and no benchmark ({benchmarks}) or guard has fallen.",
         ]
+        continual = config.refresh.continual
+        if continual is not None and continual.rows == "new" and promote.start_from == "service":
+            told.append(
+                "Training takes the rows that this model has not learned, and a replay (refresh.continual)."
+            )
         if read_deployment(work.folder).configured(promote).is_due(pointer):
             told.append("The deploy hook has not succeeded yet for the model in service: it would run first.")
         console.print("\n".join(told), markup=False, highlight=False, soft_wrap=True)

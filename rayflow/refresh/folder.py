@@ -218,9 +218,10 @@ class RefreshFolder:
     def states(self) -> dict[int, State]:
         """The state of every version that has been judged."""
         promoted, lineage, discarded = self.promoted(), set(self.lineage()), set(numbers(self.discards))
+        latest = max(promoted, default=None)
 
         def state(version: int) -> State:
-            if version == max(promoted, default=None):
+            if version == latest:
                 return "current"
             if version in discarded:
                 return "discarded"

@@ -17,4 +17,6 @@ def health_of(entry: Entry, stalled_after: int | None) -> Health:
         return "stalled"
     if model is None or model.status != "held_back":
         return "ok"
-    return "problem" if model.training and set(model.training.failed) - _NO_HARM else "nothing_better"
+    failed = set(model.training.failed if model.training else ())
+    # A model that has failed nothing is held back by a rollback, and waits for a person.
+    return "nothing_better" if failed and failed <= _NO_HARM else "problem"

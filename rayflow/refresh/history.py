@@ -95,7 +95,7 @@ class TrainingResult:
         settings: the fingerprint of the user's training settings.
         learning_rate: of the kept model, or else the lowest one that was tried.
         drift: at that rate, before the update was scaled down.
-        failed: the rules and limits that the model failed.
+        failed: the rules and limits for which the gate held the model back.
     """
 
     num_rows: int

@@ -96,8 +96,11 @@ class Deduplicator:
         self._scratch.close()
         self._folder.cleanup()
 
-    def check(self, prompt: Prompt) -> Failure | None:
-        """Why a prompt is to be dropped; None keeps it, and later ones are compared with it."""
+    def check(self, prompt: Prompt, is_stored: bool = False) -> Failure | None:
+        """Why a prompt is to be dropped; None keeps it, and later ones are compared with it.
+
+        A stored prompt is never a near-duplicate: under an earlier template, all stored prompts resemble each other.
+        """
         text = normalized(prompt.text) if self._options.normalize else prompt.prompt_id
         digest = hashlib.sha256(text.encode()).digest()
         found = self._scratch.execute("SELECT id FROM seen WHERE hash = ?", (digest,)).fetchone()
@@ -105,7 +108,7 @@ class Deduplicator:
             reason = REPEATED if found[0] == prompt.prompt_id else SAME
             return Failure(prompt_id=prompt.prompt_id, reason=reason, detail=f"duplicates {found[0]}")
         if self._near is not None:
-            near = self._add_unless_near(self._near, prompt)
+            near = self._add_unless_near(self._near, prompt, is_stored)
             if near is not None:
                 return near
         self._scratch.execute("INSERT INTO seen VALUES (?, ?)", (digest, prompt.prompt_id))
@@ -122,13 +125,13 @@ class Deduplicator:
             text = text.replace(fixed, " ", 1)
         return normalized(text), _number(repr(context).encode())
 
-    def _add_unless_near(self, index: NearIndex, prompt: Prompt) -> Failure | None:
+    def _add_unless_near(self, index: NearIndex, prompt: Prompt, is_stored: bool) -> Failure | None:
         text, salt = self._compared(prompt)
         shingles = index.shingles(text)
         if not shingles:  # punctuation only: it resembles nothing
             return None
         bands = [band ^ salt for band in index.bands(shingles)]
-        for other_id, other in self._candidates(bands):
+        for other_id, other in () if is_stored else self._candidates(bands):
             similarity = jaccard(shingles, index.shingles(other))
             if similarity >= index.threshold:
                 detail = f"{similarity:.0%} like {other_id}"

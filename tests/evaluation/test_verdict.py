@@ -124,6 +124,10 @@ def test_equal_rewards_or_only_seen_prompts_measure_nothing():
     assert decided([0, 1] * 15, [0, 1] * 15).outcome == Outcome.UNCLEAR
 
 
+def test_a_broken_limit_outranks_a_reward_that_measures_nothing():
+    assert model_verdict([comparison([0] * 30, [0] * 30)], {"max_drift": "3.5"}).outcome == Outcome.WORSE
+
+
 def test_harm_by_any_other_measure_makes_a_gain_worse():
     gain, loss = comparison([1] * 9, [0] * 9), comparison([0] * 9, [1] * 9, name="judge")
     for arguments in (([gain, loss], {}), ([gain], {"max_drift": "3"}), ([gain], {}, ["gsm8k"])):

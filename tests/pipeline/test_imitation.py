@@ -6,6 +6,7 @@ import pytest
 from rayflow.losses.sigmoid_norm import SigmoidNorm
 from rayflow.pairing.labels import without_poor_ties
 from rayflow.pipeline.checks.accepted import stored_accepted_warning
+from rayflow.pipeline.checks.settings import unread_settings
 from rayflow.pipeline.trl_export import trl_rows
 from tests.pipeline.helpers import run_data, with_settings
 from tests.refresh.conftest import DAYS, Nightly
@@ -65,3 +66,12 @@ def test_accepted_responses_that_break_a_limit_are_named_before_training(setting
     assert (
         "already break min_length_ratio" in warning and "add shortening to evaluate.limits.allow" in warning
     )
+
+
+@pytest.mark.parametrize(
+    ("loss", "select", "warns"),
+    [("sft_dpo", None, True), ("sft_dpo", {"min_reward": 4}, False), ("dpo", None, False)],
+)
+def test_a_log_is_not_imitated_without_a_floor_or_a_warning(settings, loss, select, warns):
+    config = with_settings(settings, source="given", select=select, train={"loss": loss})
+    assert any("even a bad one" in each for each in unread_settings(config)) == warns

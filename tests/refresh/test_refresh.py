@@ -278,6 +278,16 @@ def test_a_table_that_keeps_what_is_missing_grows_by_each_days_file(nightly: Nig
     assert len(nightly.asked()) == 14  # those of earlier files too: their policy's sampling has changed
 
 
+def test_a_changed_template_drops_no_stored_row(nightly: Nightly) -> None:
+    rules = " ".join(f"rule{i}" for i in range(70))
+    for day, label, names in ((DAYS[0], "sales", range(6)), (DAYS[1], "privacy", range(6, 9))):
+        nightly.write(names)
+        nightly.run(
+            day, "refresh.missing=keep", f"prompts.train.prompt_template='{rules} {label} {{prompt}}'"
+        )
+    assert len(nightly.rows()) == 9
+
+
 def test_near_duplicates_and_repeats_are_left_out_and_counted(nightly: Nightly) -> None:
     text = "Write a long and friendly letter to the neighbours about the music that was heard all {} evening."
     nightly.write(range(5))

@@ -47,7 +47,7 @@ def titles(table: Path) -> Task:
 
 
 def webnlg(study: Path) -> Task:
-    """From the WebNLG study's directory: 10 inputs of three facts a day, of new categories from night 6."""
+    """From the WebNLG study's directory: 9 inputs of three facts a day, of new categories from night 6."""
 
     def read(name: str, seen: str | None) -> Rows:
         rows = map(json.loads, (study / "data" / name).read_text(encoding="utf-8").splitlines())
@@ -57,7 +57,7 @@ def webnlg(study: Path) -> Task:
         )
 
     old, new = read("study-rso.jsonl", None), read("study-test.jsonl", "new category")
-    days = [_take(old if night < 5 else new, 10) for night in range(NUM_NIGHTS)]
+    days = [_take(old if night < 5 else new, 9) for night in range(NUM_NIGHTS)]
     held_out, test = (_take(old, size // 2) + _take(new, size // 2) for size in (NUM_HELD_OUT, NUM_TEST))
     recipe = yaml.safe_load((Path(__file__).parents[1] / "webnlg" / "rso.yaml").read_text(encoding="utf-8"))
     reward = recipe["reward"] | {"model": str(study / recipe["reward"]["model"])}

@@ -107,6 +107,7 @@ def _check_run(config: RunConfig, method: Method) -> None:
         *(source.model for source in config.sample.sources),
         config.reference.model,
         config.evaluate.baseline_model,
+        config.evaluate.original_model,
         config.evaluate.drift.model if config.evaluate.drift else None,
     )
     for model in set(filter(None, others)):

@@ -54,8 +54,23 @@ def unread_settings(config: RunConfig) -> list[str]:
     applies_to_one_round = config.rounds.overrides or config.rounds.prompts_per_round
     if config.rounds != RoundOptions() and config.rounds.num == 1 and not applies_to_one_round:
         told.append("There is one round: the rounds block has no effect. Set rounds.num, or remove it.")
-    told += [*_of_one_process(config), *_of_pairs(config, method), *_of_samples(config)]
+    told += [
+        *_of_one_process(config),
+        *_of_pairs(config, method),
+        *_of_samples(config),
+        *_of_log(config, method),
+    ]
     return [*told, *right_wrong_warnings(config, method)]
+
+
+def _of_log(config: RunConfig, method: Method) -> list[str]:
+    """Only the user knows which rating is good."""
+    if config.source != "given" or not method.imitates_best or method.imitation_floor is not None:
+        return []
+    return [
+        f"Loss '{config.train.loss.kind}' imitates each prompt's best response, even a bad one. Set select.min_reward "
+        "to the lowest reward of a good response, or train.loss: dpo to learn only the preferences."
+    ]
 
 
 def _of_evaluation(evaluate: EvaluationOptions) -> list[str]:

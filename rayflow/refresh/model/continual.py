@@ -60,7 +60,8 @@ def plan_training(
     if options is not None and options.days is not None:
         first_day = str(date.fromisoformat(folder.record(version).date) - timedelta(days=options.days - 1))
     needs_pairs = needs(build("loss", config.train.loss)).unit == "pairs"
-    ids = ids_by_version(PreferenceTable(folder.table), version, needs_pairs, first_day)
+    is_removed = folder.record(version).removed is not None  # an old day can be refreshed again
+    ids = {} if is_removed else ids_by_version(PreferenceTable(folder.table), version, needs_pairs, first_day)
     usable = frozenset(key for keys in ids.values() for key in keys)
     rows = TrainingRows(usable if first_day else None, tuple(sorted(ids)), len(usable))
     plan = TrainingPlan(config, rows, fingerprint({"train": config.train.identity(), "model": config.model}))

@@ -68,10 +68,7 @@ def judge_model(run: RunConfig, version: int, path: str, options: PromoteOptions
         options: the bars for a promotion. Without any, the verdict only says whether the model is clearly worse.
     """
     summary = read_json(run.root / "summary.json")
-    opinions = summary.get("second_opinions") or {}
-    # The first second opinion takes the training reward's place in every check of the win rate.
-    evaluation = (summary.get("evaluation") or {}) | next(iter(opinions.values()), {})
-    benchmarks = {name: each for name, each in (summary.get("benchmarks") or {}).items() if each}
+    evaluation, benchmarks = _results(summary)
     choice = summary["choice"]
     status: Literal["worse", "trained", "held_back", "promoted"]
     if options is None:
@@ -130,15 +127,42 @@ def standing_objections(choice: dict[str, Any], options: PromoteOptions, limits_
         Rule.OPINION_LOSS: (False, "remove that reward from evaluate.rewards"),
         Rule.BENCHMARK_LOSS: (options.max_benchmark_drop != "auto", "set refresh.promote.max_benchmark_drop"),
     }
-    lifted = {"max_drift": options.allows_drift, "max_guard_rise": options.max_guard_rise != "auto"}
     for name in choice["broken"]:
         faults = " and ".join(choice.get("faults", {}).get(name, ()))
         advice = (f"add {faults} to {limits_key}.allow, or " if faults else "") + f"relax {limits_key}.{name}"
-        overrides[name] = lifted.get(name, not options.check_collapse), advice
+        overrides[name] = _is_lifted(name, options), advice
     for name, text in _objections(choice).items():
         is_lifted, setting = overrides.get(name, (False, ""))
         if not is_lifted:
             yield f"{text} To allow that, {setting}." if setting else text
+
+
+def _is_lifted(limit: str, options: PromoteOptions) -> bool:
+    lifted = {"max_drift": options.allows_drift, "max_guard_rise": options.max_guard_rise != "auto"}
+    return lifted.get(limit, not options.check_collapse)
+
+
+def failed_checks(
+    run: RunConfig, summary: dict[str, Any], judged: dict[str, Any], options: PromoteOptions
+) -> list[str]:
+    """The names of what a held-back model has failed. `judged` is the run's `choice`, or one of its candidates."""
+    names = [*judged["reasons"], *(name for name in judged["broken"] if not _is_lifted(name, options))]
+    evaluation, benchmarks = _results(summary)
+    if evaluation:
+        others = options.model_copy(update={"min_win_rate": 0})
+        if any(failed_bars(others, evaluation, benchmarks)) or any(
+            _risen_guards(run, options.max_guard_rise)
+        ):
+            names.append("promote")
+    return names or [Rule.NO_GAIN]  # only `min_win_rate` is left
+
+
+def _results(summary: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """The evaluation and the benchmarks."""
+    opinions = summary.get("second_opinions") or {}
+    # The first second opinion takes the training reward's place in every check of the win rate.
+    evaluation = (summary.get("evaluation") or {}) | next(iter(opinions.values()), {})
+    return evaluation, {name: each for name, each in (summary.get("benchmarks") or {}).items() if each}
 
 
 def failed_bars(

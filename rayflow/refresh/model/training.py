@@ -29,7 +29,7 @@ from rayflow.pipeline.user_code.changes import CurrentCode
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.history import ModelResult, Standing, TrainingResult
 from rayflow.refresh.model.continual import plan_training
-from rayflow.refresh.model.gate import judge_model
+from rayflow.refresh.model.gate import failed_checks, judge_model
 from rayflow.refresh.model.serving import INITIAL, Pointer
 from rayflow.refresh.retention import is_model_removed, remove_groups, training_run
 from rayflow.refresh.table.changes import Attempt
@@ -130,7 +130,8 @@ class Training:
             result = replace(
                 result, standing=Standing(win_rate=result.win_rate, low=result.low, high=result.high)
             )
-        choice, rows = read_json(self.config.root / "summary.json")["choice"], self.plan.rows
+        summary = read_json(self.config.root / "summary.json")
+        choice, rows = summary["choice"], self.plan.rows
         trained = {each["learning_rate"]: each for each in choice["candidates"] if each["scale"] == 1}
         rate = choice["learning_rate"] or min(trained)
         judged = choice if choice["learning_rate"] else trained[rate]
@@ -144,7 +145,7 @@ class Training:
             learning_rate=rate,
             stay_close=self.config.train.stay_close,
             drift=trained[rate]["drift"] if trained else result.drift,
-            failed=[*judged["reasons"], *judged["broken"]],
+            failed=failed_checks(self.config, summary, judged, options) if options and result.reasons else [],
         )
         return replace(result, training=training)
 

@@ -44,7 +44,7 @@ def health_text(entry: Entry) -> str:
             "too small to confirm, add evaluation prompts. Otherwise add harder prompts, or check the reward."
         )
     if entry.health == "problem" and entry.status == "held_back":
-        return "Something is wrong: a check has failed. Read the reasons and the report."
+        return "Something is wrong. Read the reasons and the report."
     return "Nothing better tonight, and no sign of a fault." if entry.health == "nothing_better" else ""
 
 

@@ -191,7 +191,8 @@ class Changes:
             }
             dedup = stack.enter_context(deduplicator(self._config.prompts.train, self._config.refresh.dedup))
             for item in without_held_out(self._prompts(), self._config):
-                failure = item if isinstance(item, Failure) else dedup.check(item)
+                is_stored = item.prompt_id in self._head or item.prompt_id in self._promoted
+                failure = item if isinstance(item, Failure) else dedup.check(item, is_stored)
                 if failure is not None:
                     self._dropped[failure.reason] += 1
                     files["dropped"].write(json.dumps(asdict(failure), ensure_ascii=False) + "\n")

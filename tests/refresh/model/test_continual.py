@@ -67,3 +67,10 @@ def test_a_harder_topic_is_a_warning_unless_the_user_has_set_the_limit(loop):  #
     assert loop.night(1, junk, "refresh.gate.max_reward_shift=0.4").table.status == "held_back"
     entry = loop.night(1, junk)
     assert entry.status == "promoted" and "new prompts differ" in entry.warnings[0]
+
+
+def test_only_the_checks_that_hold_a_model_back_change_the_next_rate(loop):  # noqa: F811
+    loop.broken = {"min_length_ratio": "responses shrank"}
+    assert night(loop, 1, "refresh.promote.check_collapse=false").model.training.failed == []
+    entry = night(loop, 2)
+    assert (entry.health, entry.model.training.failed) == ("problem", ["min_length_ratio"])
