@@ -51,8 +51,12 @@ def clean(folder: RefreshFolder, table: PreferenceTable, options: RetentionOptio
     keep = versions_to_keep(folder.promoted(), options, time.time())
     known = [record.version for record in folder.records() if record.removed is None]
     gone = [version for version in known if version not in keep and version != head]
-    table.vacuum({*keep, head}, options.grace_hours)  # what interrupted writes have left behind, too
-    removed = [version for version in gone if not table.readable(version)]
+    deleted = table.vacuum(
+        {*keep, head}, options.grace_hours
+    )  # what interrupted writes have left behind, too
+    # The old versions of a table that only grows stay readable, and are not all opened again every night.
+    has_lost = gone and (deleted or not table.readable(gone[0]) or not table.readable(gone[-1]))
+    removed = [version for version in gone if not table.readable(version)] if has_lost else []
     for version in removed:
         folder.mark_removed(version)
     for record in folder.records():

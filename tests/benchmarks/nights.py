@@ -72,7 +72,8 @@ def configure(root: Path) -> Path:
         "evaluate": {"num_samples": 2, "drift": {"max_tokens": 8}},
         "compute": {"runner": "local", "shard_size": 64},
         # The fake engine ignores the weights, so no model is better than another.
-        "refresh": {"missing": "keep", "promote": {"min_win_rate": 0}},
+        # Retention goes by the clock, by which all of these versions would be younger than its 14 days.
+        "refresh": {"missing": "keep", "promote": {"min_win_rate": 0}, "retention": {"days": 0}},
     }
     (root / "night.yaml").write_text(json.dumps(settings))
     return root / "night.yaml"

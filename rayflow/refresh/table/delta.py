@@ -25,6 +25,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
+from pyarrow.fs import LocalFileSystem, SubTreeFileSystem
 
 from rayflow.core.rows import Accepted, Float32s, Int32s, Lengths, PreferencePairs, Prompt, Scores
 from rayflow.core.schema import schema_of, view
@@ -184,7 +185,11 @@ class PreferenceTable:
 
     @_retried
     def _dataset(self, version: int) -> Any:
-        return self._open(version).to_pyarrow_dataset(schema=SCHEMA)  # an older version's lacks are null
+        # deltalake's own file system goes through Python, which costs milliseconds for each of a year's files.
+        is_local = not isinstance(self.folder, Bucket)
+        files = SubTreeFileSystem(str(self.folder.absolute()), LocalFileSystem()) if is_local else None
+        # The columns that an older version lacks are null.
+        return self._open(version).to_pyarrow_dataset(schema=SCHEMA, filesystem=files)
 
     @_retried
     def num_rows(self, version: int) -> int:

@@ -381,10 +381,15 @@ class _Version:
         """The rows that have one of these values."""
         return replace(self, where=pc.field(column).isin(pa.array(values, pa.string())))
 
-    def attempts(self) -> set[str]:
-        """Who computed its rows."""
-        batches = self(["attempt"])
-        return {name for batch in batches for name in batch.column("attempt").unique().to_pylist()}
+    def computed_since(self, old: _Version) -> _Version:
+        """The rows of attempts that another version lacks. Their dates spare reading the other days' files."""
+        added = self._attempts() - old._attempts()
+        names, dates = (pa.array(sorted({each[i] for each in added}), pa.string()) for i in (0, 1))
+        return replace(self, where=pc.field("attempt").isin(names) & pc.field("date").isin(dates))
+
+    def _attempts(self) -> set[tuple[str, str]]:
+        batches = (batch.to_pydict() for batch in self(["attempt", "date"]))
+        return {each for batch in batches for each in zip(batch["attempt"], batch["date"], strict=True)}
 
     def ids(self) -> set[str]:
         """Its prompts."""
@@ -422,7 +427,7 @@ def examine(
         old = _Version(table, baseline.version)
         before = measure(old())
         drawn = {name: compare(name, (rows, whole), (old, before)) for name in ("rewards", "num_tokens")}
-        new = rows.among("attempt", sorted(rows.attempts() - old.attempts()))
+        new = rows.computed_since(old)
         fresh, last = measure(new(), tried.verifier), Recipe(**baseline.recipe)
         is_like_old = tried.service is None or tried.has_earlier_policies
         peers, policy = (old, last.policy) if is_like_old else _peers(old, tried.recipe, last)
