@@ -116,7 +116,7 @@ class StudyRun:
         if study.proxy().data.train.layout.kind == "groups":
             total = write_pair_groups(plan.artifacts, study.preferences_file)
         else:
-            total, _ = write_trl(plan.artifacts, study.preferences_file)
+            total, _ = write_trl(plan.artifacts, study.preferences_file, keeps_ties=True)
         self._console.print(f"{total:,} pairs -> {verbatim(study.preferences_file)}")
         for config in study.proxies().values():
             self._console.print(f"\n[bold]{config.name}[/]")

@@ -50,7 +50,9 @@ def export(folder: Place, format: str, output: Place | None, console: Console) -
         )
 
 
-def write_trl(artifacts: dict[str, Artifact], output: Place, chat: ChatOptions = AS_GIVEN) -> tuple[int, int]:
+def write_trl(
+    artifacts: dict[str, Artifact], output: Place, chat: ChatOptions = AS_GIVEN, keeps_ties: bool = False
+) -> tuple[int, int]:
     """Write all pairs to a .jsonl or .parquet file, whole or not at all; `chat` is the run's.
 
     Returns:
@@ -66,7 +68,7 @@ def write_trl(artifacts: dict[str, Artifact], output: Place, chat: ChatOptions =
     if write is None:
         raise ConfigError(f"Cannot write '{output}': name a .jsonl or a .parquet file.")
     with replacing(output) as pending:
-        total, cut = write(trl_rows(artifacts, chat), pending)
+        total, cut = write(trl_rows(artifacts, chat, keeps_ties), pending)
         if not total:
             folder = artifacts["pair"].folder
             raise ArtifactError(

@@ -216,7 +216,11 @@ def test_nights_begin_at_the_last_winner_and_keep_the_limit_on_drift_from_model_
     choose = {"limits": NO_LIMITS, "first_rate": 0.01, "scales": [], "num_samples": 8}
     settings = settings_of(tmp_path, tiny_model, learning_rate="auto", choose=choose)
     gate = dict.fromkeys(("max_reward_shift", "max_reward_distance", "max_length_drift"))
-    settings["refresh"] = {"gate": gate, "promote": {"resample": 1, "check_collapse": False}}
+    settings["refresh"] = {
+        "gate": gate,
+        "continual": None,
+        "promote": {"resample": 1, "check_collapse": False},
+    }
     settings["evaluate"]["rewards"] = {"same": reward("letters")}
     first = rayflow.refresh(settings, date="2026-12-01").model
     before = json.loads(Path(first.report).with_name("summary.json").read_text())

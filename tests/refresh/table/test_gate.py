@@ -163,9 +163,7 @@ def batch(rewards: list[list[float]], attempt: str = "a") -> pa.RecordBatch:
             [[2 * i + 1 for i in range(len(row))] for row in rewards], pa.list_(pa.int32())
         ),
         "acceptance_rate": [0.25 + 0.5 * (i % 2) for i in range(len(rewards))],
-        "pairs": pa.array(
-            [[[0, 1]] if len(set(row)) > 1 else [] for row in rewards], pa.list_(pa.list_(pa.int32()))
-        ),
+        "margins": pa.array([[1.0] if len(set(row)) > 1 else [] for row in rewards], pa.list_(pa.float64())),
         "attempt": [attempt] * len(rewards),
     }
     return pa.RecordBatch.from_pydict(columns)
