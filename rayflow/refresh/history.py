@@ -161,7 +161,9 @@ class ModelResult:
         """The inverse of `asdict`."""
         benchmarks = tuple(_record(BenchmarkChange, each) for each in data["benchmarks"])
         kinds = {"standing": Standing, "baseline_standing": Standing, "training": TrainingResult}
-        records = {name: _record(kind, data[name]) for name, kind in kinds.items() if data.get(name)}
+        records: dict[str, Any] = {
+            name: _record(kind, data[name]) for name, kind in kinds.items() if data.get(name)
+        }
         texts = {name: tuple(data.get(name, ())) for name in ("reasons", "warnings")}
         return _record(cls, data | {"benchmarks": benchmarks, **records, **texts})
 
