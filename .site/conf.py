@@ -20,7 +20,7 @@ NAVIGATION = {
         rayflow/study/README""",
     "Scale": """cluster/README cluster/gpus rayflow/pipeline/CAPACITY cluster/submit cluster/kubernetes cluster/images
         cluster/slurm cluster/monitoring cluster/security rayflow/storage/README""",
-    "Run every night": """rayflow/refresh/README rayflow/schedule/README rayflow/notifications/README""",
+    "Run every night": """rayflow/refresh/README rayflow/refresh/continual rayflow/schedule/README rayflow/notifications/README""",
     "Reference": """rayflow/config/README rayflow/config/REFERENCE rayflow/python rayflow/UPGRADING""",
     "Evidence": """jobs/studies/README jobs/studies/*/README tests/benchmarks/README""",
     "Contribute": """tests/README tests/public_data""",
