@@ -15,6 +15,7 @@ import rayflow
 from rayflow.config import RunConfig, load_config
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt, cut_short
+from rayflow.core.text import split_words
 from rayflow.models.chat.template import prompt_token_ids
 from rayflow.refresh import history
 from rayflow.refresh.folder import RefreshFolder
@@ -72,6 +73,11 @@ def measures_of(task: Task, rows: Rows) -> dict[str, list[float]]:
         values["chrf"] = [webnlg["chrf"](text, test["references"]) for text, test in pairs]
         for name in ("all_entities", "invents"):
             values[name] = [webnlg[name](text, test["triples"], test["references"]) for text, test in pairs]
+    else:
+        messages = [(split_words(text), split_words(test["messages"][0]["content"])) for text, test in pairs]
+        values["long copies"] = [
+            float(len(own) > 6 and " ".join(own) in " ".join(asked)) for own, asked in messages
+        ]
     return values
 
 
