@@ -56,6 +56,9 @@ def test_own_prompts_model_reward_and_loss_run_as_shown(
     settings = small_settings(plugins, prompts, tiny_model)
     for name, shown in yaml.safe_load(block("yaml", "mine:title") + block("yaml", "squared_hinge")).items():
         settings[name] = {**(settings[name] if name != "reward" else {}), **shown}
+    # The reward tells responses apart only if they use words of the prompt.
+    engine = {"kind": "fake", "words": sorted(set(re.findall("[a-z]+", PROMPTS.lower())))}
+    settings["sample"] |= {"engine": engine, "max_tokens": 64}
     plan = finished_run(RunConfig.model_validate(settings))
     summary = json.loads((plan.config.root / "summary.json").read_text())
     assert summary["selection"]["num_prompts"] == 2

@@ -17,7 +17,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
 def write_prompts(path, topic):
     Path(path).parent.mkdir(exist_ok=True)
-    Path(path).write_text("".join(json.dumps({"prompt": f"{topic} {i}"}) + "\n" for i in range(8)))
+    Path(path).write_text(
+        "".join(json.dumps({"prompt": f"{topic} {i}: good great lovely film bad"}) + "\n" for i in range(8))
+    )
 
 
 def test_a_job_is_submitted_with_more_samplers_and_then_scheduled(tiny_model, tmp_path, monkeypatch):
