@@ -267,7 +267,7 @@ def test_the_trainings_of_a_study_get_settings_that_fit_their_gpus(tiny_model, t
             raise KeyboardInterrupt
 
     monkeypatch.setattr(StudyRun, "_run", run)
-    monkeypatch.setattr(run_study, "write_trl", lambda *_: (0, 0))
+    monkeypatch.setattr(run_study, "write_trl", lambda *_, **__: (0, 0))
     monkeypatch.setattr(run_study, "write_reward_report", lambda *_: ("", ""))
     made = StudyRun(study, Console(quiet=True))
     with pytest.raises(KeyboardInterrupt):
