@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import Field, field_validator, model_validator
 
@@ -18,6 +18,7 @@ from rayflow.config.run import (
     check_reward_names,
     check_room,
 )
+from rayflow.core.compatibility import Earlier
 from rayflow.core.options import EngineOptions, JudgeOptions, MemberOptions, Options
 from rayflow.engines.base import SamplingOptions
 from rayflow.evaluation.side_by_side import Reading
@@ -25,6 +26,7 @@ from rayflow.judges.base import JudgeSampling
 from rayflow.models.chat.template import ChatOptions
 from rayflow.sources.options import PromptSource
 from rayflow.storage.paths import as_place
+from rayflow.training.options import LimitOptions
 
 
 class SideOptions(Options):
@@ -197,6 +199,7 @@ class EvaluateConfig(JobConfig):
         kl: the KL divergence from the SFT policy. If unset, it is measured whenever the policy is a model and there
             are prompts. Set null to skip it.
         side_by_side: a pairwise comparison by an LLM judge.
+        limits: what a better policy must keep, as in a run. Drift on ordinary prompts is not measured here.
         max_failed_fraction: a stage stops if more than this fraction of its rows fail.
     """
 
@@ -210,6 +213,7 @@ class EvaluateConfig(JobConfig):
     kl: DivergenceOptions | None = None
     side_by_side: SideBySideOptions | None = None
     interval: IntervalOptions = IntervalOptions()
+    limits: Annotated[LimitOptions | None, Earlier(absent=None)] = None
     max_failed_fraction: float = Field(default=0.05, ge=0, le=1)
     compute: EvaluateComputeOptions = EvaluateComputeOptions()
 

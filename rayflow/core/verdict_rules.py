@@ -14,6 +14,7 @@ class Rule(StrEnum):
     MEAN_LOSS = "mean_loss"
     OPINION_LOSS = "second_opinion_loss"
     BENCHMARK_LOSS = "benchmark_loss"
+    SLICE_LOSS = "slice_loss"
     NO_GAIN = "no_gain"
     LOWER_MEAN = "lower_mean"
     FAILURES = "failures"

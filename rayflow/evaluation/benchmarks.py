@@ -10,6 +10,7 @@ import numpy as np
 
 from rayflow.core import seeds
 from rayflow.core.stats import bootstrap_mean, bootstrap_ratio, excludes_half
+from rayflow.evaluation.paired import widened
 from rayflow.evaluation.pass_at_k import pass_at_k
 
 
@@ -106,9 +107,8 @@ def compare(
         return Difference(mean, low, high, excludes_half(low + 0.5, high + 0.5, changed, changed, confidence))
 
     changes = _accuracies(policy) - _accuracies(baseline)
-    by_prompt = difference(
-        changes, bootstrap_mean(changes, rng, num_resamples=num_resamples, confidence=confidence)
-    )
+    mean, low, high = bootstrap_mean(changes, rng, num_resamples=num_resamples, confidence=confidence)
+    by_prompt = difference(changes, (mean, *widened((low, high), changes, confidence)))
     by_instruction = None
     if (counts := _instruction_counts(policy)) is not None:
         met = _instructions_met(policy) - _instructions_met(baseline)

@@ -9,15 +9,13 @@ from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from rayflow.core.formatting import percent
-from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Responses
 from rayflow.errors import RewardError
 from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse, echo
-from rayflow.evaluation.constant import gold_text, gold_verifier
+from rayflow.evaluation.constant import gold_text, gold_verifier, is_custom
 from rayflow.evaluation.drift import Drift
 from rayflow.rewards.base import RewardNeeds, guard_faults, reward_needs
 from rayflow.rewards.by_task import scorers_of
-from rayflow.rewards.rule import RuleReward
 from rayflow.rewards.verifiers.base import ConclusiveOptions
 from rayflow.training.options import Fault, LimitOptions
 
@@ -88,19 +86,13 @@ def check_limits(
         if may_repeat and not any(gold_verifier(each, rows[0][0]) for each in rewards[:1]):
             found += _of_one_answer(limits, rows)
         warned = limits.warned_faults(
-            is_confirmed or any(_is_custom(each, rows[0][0]) for each in rewards[-1:])
+            is_confirmed or any(is_custom(each, rows[0][0]) for each in rewards[-1:])
         )
         checked += [(each, each.fault in warned) for each in found]
     return LimitResult(
         tuple(each for each, is_warning in checked if not is_warning),
         tuple(each.text for each, is_warning in checked if is_warning),
     )
-
-
-def _is_custom(reward: Any, row: Responses) -> bool:
-    """Whether only the user's own code scores a prompt. It states the goal, where a reward model estimates it."""
-    leaves = [part for part in scorers_of(reward, row) if not reward_needs(part).members]
-    return bool(leaves) and all(isinstance(part, RuleReward) or is_plug_in(part) for part in leaves)
 
 
 def _tasks(pairs: Pairs, rewards: Sequence[Any]) -> list[tuple[Pairs, list[Any]]]:

@@ -14,8 +14,10 @@ from rayflow.errors import DataError
 from rayflow.evaluation import win_rate
 from rayflow.evaluation.divergence import Divergence
 from rayflow.evaluation.length_control import LengthControlled, length_controlled
+from rayflow.evaluation.paired import widened
 from rayflow.evaluation.side_by_side import SideBySide
 from rayflow.evaluation.win_rate import WinRate
+from rayflow.sources.holdout import units_of
 
 
 @dataclass(frozen=True)
@@ -116,6 +118,8 @@ def reward_measure(
         differences.append(np.subtract.outer(*lengths).ravel())
         owners.append(np.full(wins[-1].size, index))
     gains = np.array([policy.rewards.mean() - baseline.rewards.mean() for policy, baseline in answered])
+    gain, low, high = bootstrap_mean(gains, rng(seed, "gain"), **settings)
+    units = units_of(policy for policy, _ in answered)
     return RewardMeasure(
         win_rate=won,
         length_controlled=length_controlled(
@@ -123,7 +127,7 @@ def reward_measure(
         ),
         policy=spread(np.concatenate([policy.rewards for policy, _ in answered])),
         baseline=spread(np.concatenate([baseline.rewards for _, baseline in answered])),
-        gain=Interval(*bootstrap_mean(gains, rng(seed, "gain"), **settings)),
+        gain=Interval(gain, *widened((low, high), gains, confidence, units, np.inf)),
     )
 
 

@@ -13,10 +13,11 @@ from typing import Literal
 
 import numpy as np
 
-from rayflow.core.rows import SideBySideVerdicts
+from rayflow.core.rows import SideBySideVerdicts, Verdict
 from rayflow.core.seeds import rng
 from rayflow.core.stats import bootstrap_means, num_decided
 from rayflow.errors import DataError
+from rayflow.evaluation.paired import widened
 
 Reading = Literal["distance", "scaled"]
 READINGS: tuple[Reading, ...] = ("distance", "scaled")
@@ -139,8 +140,8 @@ def side_by_side(
     )
     mean, low, high = found
     return SideBySide(
-        distance=_shares(found[:, 0:4], columns[:, 3]),
-        scaled=_shares(found[:, 4:8], columns[:, 7]),
+        distance=_shares(found[:, 0:4], columns[:, 3], confidence),
+        scaled=_shares(found[:, 4:8], columns[:, 7], confidence),
         reading=reading,
         threshold=threshold,
         score=float(mean[8]),
@@ -189,6 +190,24 @@ def agreement(
     return Agreement(counts[1], counts[0], counts[-1])
 
 
+def prompt_verdicts(rows: Iterable[SideBySideVerdicts], threshold: float, reading: Reading) -> list[Verdict]:
+    """The judge's result on each prompt, in the form of a reward's. A side's reward is its fraction of wins."""
+    start = 4 * READINGS.index(reading)
+    return [
+        Verdict(
+            prompt_id=row.prompt_id,
+            win_rate=rate,
+            tie_rate=tie,
+            policy_reward=win,
+            baseline_reward=loss,
+            policy_tokens=0.0,
+            baseline_tokens=0.0,
+        )
+        for row in rows
+        for win, tie, loss, rate in (each[start : start + 4] for each in _tally([row], threshold)[0].tolist())
+    ]
+
+
 def _by_item(row: SideBySideVerdicts) -> tuple[np.ndarray, np.ndarray]:
     """Verdicts [m, v], and which of the v were asked with the two swapped."""
     shape = row.num_items, -1
@@ -228,15 +247,16 @@ def _columns(means: np.ndarray, threshold: float) -> np.ndarray:
     return np.stack([np.asarray(part, np.float64) for part in (*parts, scores, first, agree)], axis=1)
 
 
-def _shares(found: np.ndarray, by_prompt: np.ndarray) -> Shares:
+def _shares(found: np.ndarray, by_prompt: np.ndarray, confidence: float) -> Shares:
     """From mean, low and high [3, 4] of win, tie, loss and win rate, and the win rates [p] of the prompts."""
     win, tie, loss, rate = (float(value) for value in found[0])
+    low, high = widened((found[1, 3] - 0.5, found[2, 3] - 0.5), by_prompt - 0.5, confidence, bound=0.5)
     return Shares(
         win=win,
         tie=tie,
         loss=loss,
         win_rate=rate,
-        low=float(found[1, 3]),
-        high=float(found[2, 3]),
+        low=low + 0.5,
+        high=high + 0.5,
         num_decided=num_decided(by_prompt),
     )

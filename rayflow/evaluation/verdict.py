@@ -14,6 +14,8 @@ from rayflow.core.rows import Verdict
 from rayflow.core.stats import sign_flip_p
 from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.constant import Constant
+from rayflow.evaluation.paired import Units, prompts_needed, unit_sums
+from rayflow.evaluation.slices import Slice, lost_slices
 from rayflow.evaluation.win_rate import WinRate, win_rate
 
 
@@ -26,8 +28,11 @@ class Outcome(StrEnum):
     UNMEASURED = "could not be measured"
 
 
-_LOSSES = {Rule.LOSS, Rule.MEAN_LOSS, Rule.OPINION_LOSS, Rule.BENCHMARK_LOSS}
+_LOSSES = {Rule.LOSS, Rule.MEAN_LOSS, Rule.OPINION_LOSS, Rule.BENCHMARK_LOSS, Rule.SLICE_LOSS}
 _NO_MEASURE = {Rule.UNCOMPARED, Rule.SEEN, Rule.FLAT}
+_MEAN_LEVEL = 0.4
+"""A gain in the mean is a second chance to be called better, so its test gets only this fraction of the level."""
+_NUM_NAMED = 5
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -40,6 +45,10 @@ class Comparison:
         num_seen: the prompts that are left out because it was.
         num_failed: how many more prompts failed for the model than for the baseline.
         constant: None without gold answers.
+        units: of `rows`.
+        slices: see `slices_of`.
+        unchanged: see `unchanged_sentence`.
+        is_custom: whether the user's own code gave the rewards. Their mean is then the user's goal.
     """
 
     name: str = ""
@@ -47,6 +56,10 @@ class Comparison:
     num_seen: int = 0
     num_failed: int = 0
     constant: Constant | None = None
+    units: Units = None
+    slices: Sequence[Slice] = ()
+    unchanged: str = ""
+    is_custom: bool = False
     confidence: float = 0.95
     num_resamples: int = 10_000
     seed: int = 0
@@ -55,29 +68,73 @@ class Comparison:
     def result(self) -> WinRate:
         """The figures of `rows`."""
         return win_rate(
-            self.rows, seed=self.seed, num_resamples=self.num_resamples, confidence=self.confidence
+            self.rows,
+            seed=self.seed,
+            num_resamples=self.num_resamples,
+            confidence=self.confidence,
+            units=self.units,
         )
 
     @property
     def leads(self) -> np.ndarray:
-        """[n], each prompt's win rate above one half."""
-        return np.array([row.win_rate - 0.5 for row in self.rows])
+        """[units], the prompts' win rates above one half."""
+        return unit_sums(np.array([row.win_rate - 0.5 for row in self.rows]), self.units)
 
     @property
     def gains(self) -> np.ndarray:
-        """[n], each prompt's change of the mean reward."""
-        return np.array([row.policy_reward - row.baseline_reward for row in self.rows])
+        """[units], the changes of the prompts' mean rewards."""
+        return unit_sums(np.array([row.policy_reward - row.baseline_reward for row in self.rows]), self.units)
+
+    @property
+    def win_direction(self) -> int:
+        """1 if the win rate's interval is above one half, -1 if it is below, else 0."""
+        return int(np.sign(self.result.win_rate - 0.5)) if self.rows and self.result.excludes_half else 0
 
     @cached_property
-    def direction(self) -> int:
-        """1 for a significant gain in the win rate, -1 for a significant loss, else 0."""
-        sign = int(np.sign(self.result.win_rate - 0.5))
-        # On few prompts the bootstrap interval alone calls an equal model better twice as often as it should.
-        return sign if self.result.excludes_half and self.is_significant(sign * self.leads) else 0
+    def has_mean_gain(self) -> bool:
+        """Whether the mean reward shows a gain that the win rate does not, as when rare disasters are fixed."""
+        is_open = self.win_direction == 0 or (self.win_direction < 0 and self.is_custom)
+        return is_open and self.is_significant(self.gains, fraction=_MEAN_LEVEL)
 
-    def is_significant(self, differences: np.ndarray, chance: float = 0.5) -> bool:
-        """Whether their sum is above 0 beyond sampling noise."""
-        return differences.sum() > 0 and sign_flip_p(differences, chance) <= (1 - self.confidence) / 2
+    @property
+    def direction(self) -> int:
+        """1 for a significant gain, -1 for a significant loss in the win rate, else 0."""
+        return 1 if self.has_mean_gain else self.win_direction
+
+    @property
+    def flat_reward(self) -> float | None:
+        """The reward that all responses of both models have, if there is one."""
+        first = self.rows[0].policy_reward if self.rows else None
+        return first if all(row.tie_rate == 1 and row.policy_reward == first for row in self.rows) else None
+
+    @cached_property
+    def lost(self) -> list[str]:
+        """A sentence for each label and task with a significant loss."""
+        return [each.fall for each in lost_slices(self.slices, self.confidence)]
+
+    @property
+    def warnings(self) -> list[str]:
+        """Of labels that are never right any more, on too few prompts to be sure."""
+        falls = (each.fall for each in self.slices if each.is_wiped_out and each.fall not in self.lost)
+        return [f"{fall} That may be chance" for fall in falls][:_NUM_NAMED]
+
+    @property
+    def more_prompts(self) -> str:
+        """A sentence on how many prompts would settle a gain that may be chance; "" without a gain."""
+        if self.leads.sum() < 1e-9:
+            return ""
+        needed = prompts_needed(
+            np.array([row.win_rate - 0.5 for row in self.rows]), self.confidence, self.units
+        )
+        groups = (
+            "" if self.units is None else f", from more than these {len(self.leads):,} values of split_by"
+        )
+        return f"A gain of this size takes about {count(needed, 'evaluation prompt')} to confirm{groups}."
+
+    def is_significant(self, differences: np.ndarray, chance: float = 0.5, fraction: float = 1.0) -> bool:
+        """Whether their sum is above 0 beyond sampling noise, at this `fraction` of the level."""
+        level = fraction * (1 - self.confidence) / 2
+        return bool(differences.sum() > 0 and sign_flip_p(differences, chance) <= level)
 
 
 @dataclass(frozen=True)
@@ -97,13 +154,22 @@ class ModelVerdict:
 UNTRAINED = ModelVerdict(Outcome.UNCLEAR, {Rule.UNTRAINED: "The search kept the starting model."})
 
 
+def deciding_comparisons(opinions: Sequence[Comparison], training: Comparison | None) -> list[Comparison]:
+    """The second opinions, or else the training reward. A check that every response passes leaves it to the next.
+
+    A check that gives every response 0 may be one that all fail, and still decides.
+    """
+    telling = [each for each in opinions if (each.flat_reward or 0) <= 0]
+    return telling or (list(opinions) if training is None else [training])
+
+
 def model_verdict(
     comparisons: Sequence[Comparison], broken: Mapping[str, str], fallen: Sequence[str] = ()
 ) -> ModelVerdict:
     """Better means a gain by the first comparison, no loss by any other measure, and no broken limit.
 
     Args:
-        comparisons: under the second opinions, or else under the training reward; none without an evaluation.
+        comparisons: see `deciding_comparisons`; none without an evaluation.
         broken: the limits that the model breaks.
         fallen: the benchmarks with a significant drop.
     """
@@ -133,13 +199,16 @@ def _objections(comparison: Comparison) -> Iterator[tuple[Rule, str]]:
     if not rows:
         yield Rule.SEEN, "The model was trained on every evaluation prompt."
         return
-    if all(row.tie_rate == 1 and row.policy_reward == rows[0].policy_reward for row in rows):
+    if comparison.flat_reward is not None:
         yield Rule.FLAT, f"Every response of both models has the reward {rows[0].policy_reward:g}."
         return
     yield from _losses(comparison)
     result, failed = comparison.result, comparison.num_failed
     if comparison.direction == 0:
-        yield Rule.NO_GAIN, f"The model {_wins(result)}, which may be chance."
+        yield (
+            Rule.NO_GAIN,
+            f"The model {_wins(result)}, which may be chance. {comparison.more_prompts}".strip(),
+        )
     if result.win_rate > 0.5 and comparison.gains.sum() <= 0:
         yield (
             Rule.LOWER_MEAN,
@@ -147,16 +216,16 @@ def _objections(comparison: Comparison) -> Iterator[tuple[Rule, str]]:
         )
     if comparison.direction > 0 and failed:
         lowest = min(min(row.policy_reward, row.baseline_reward) for row in rows)
-        gain = comparison.gains.sum() + failed * (lowest - result.baseline_reward)
-        if gain <= 0 or not comparison.is_significant(np.append(comparison.leads, [-0.5] * failed)):
+        gains = np.append(comparison.gains, [lowest - result.baseline_reward] * failed)
+        leads = gains if comparison.has_mean_gain else np.append(comparison.leads, [-0.5] * failed)
+        if gains.sum() <= 0 or not comparison.is_significant(leads):
             prompts = count(failed, "more prompt")
             yield (
                 Rule.FAILURES,
                 f"{prompts} failed for it than for the baseline. As losses, they cancel its gain.",
             )
     constant = comparison.constant
-    # A model that ignores the prompt and departs from a label of 90% is right in a tenth of those cases at most.
-    if constant and not comparison.is_significant(constant.gains, min(0.5, 1 - constant.score)):
+    if constant and not comparison.is_significant(unit_sums(constant.gains, constant.units), constant.chance):
         yield Rule.CONSTANT, f"The model does not clearly beat a constant answer. {constant.sentence}"
 
 
@@ -168,6 +237,8 @@ def _losses(comparison: Comparison) -> Iterator[tuple[Rule, str]]:
         yield (Rule.NO_GAIN if is_mixed else Rule.LOSS), f"The model {_wins(result)}."
     elif comparison.is_significant(-comparison.gains):
         yield Rule.MEAN_LOSS, f"The mean reward fell {_means(result)}."
+    if comparison.lost:
+        yield Rule.SLICE_LOSS, " ".join(comparison.lost[:_NUM_NAMED])
 
 
 def _wins(result: WinRate) -> str:

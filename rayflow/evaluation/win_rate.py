@@ -16,6 +16,7 @@ from rayflow.core import seeds, stats
 from rayflow.core.rows import Answered, Answers, ComparedVerdict, Responses, Verdict
 from rayflow.core.stats import logit
 from rayflow.errors import DataError, RewardError
+from rayflow.evaluation.paired import Units, widened
 from rayflow.rewards.base import PairwiseReward, preferences
 
 TIE = 1e-6
@@ -28,7 +29,7 @@ class WinRate:
 
     Attributes:
         win_rate: mean over prompts of the share of comparisons won, ties half, in [0, 1].
-        low, high: percentile bootstrap interval over prompts.
+        low, high: its interval (see `paired.widened`).
         tie_rate: mean share of tied comparisons.
         num_prompts: prompts behind the numbers.
         policy_reward, baseline_reward: means over prompts, in units of the reward.
@@ -157,15 +158,21 @@ def verdicts(policy: Sequence[Answered], baseline: Sequence[Answered]) -> list[V
 
 
 def win_rate(
-    rows: Sequence[Verdict], *, seed: int = 0, num_resamples: int = 10_000, confidence: float = 0.95
+    rows: Sequence[Verdict],
+    *,
+    seed: int = 0,
+    num_resamples: int = 10_000,
+    confidence: float = 0.95,
+    units: Units = None,
 ) -> WinRate:
-    """Mean win rate over prompts with a percentile bootstrap interval over prompts.
+    """Mean win rate over prompts with its interval.
 
     Args:
         rows: one verdict per held-out prompt.
         seed: the run's seed; the resamples are a function of it alone.
         num_resamples: bootstrap resamples.
         confidence: of the interval, in (0, 1).
+        units: see `paired.Units`.
 
     Raises:
         DataError: there are no verdicts.
@@ -182,14 +189,15 @@ def win_rate(
         num_resamples=num_resamples,
         confidence=confidence,
     )
+    low, high = widened((low - 0.5, high - 0.5), shares - 0.5, confidence, units, bound=0.5)
 
     def mean(column: str) -> float:
         return float(np.mean([getattr(row, column) for row in rows]))
 
     return WinRate(
         win_rate=point,
-        low=low,
-        high=high,
+        low=low + 0.5,
+        high=high + 0.5,
         tie_rate=mean("tie_rate"),
         num_prompts=len(rows),
         policy_reward=mean("policy_reward"),

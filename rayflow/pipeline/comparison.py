@@ -7,7 +7,9 @@ from collections.abc import Collection, Iterable, Sequence
 
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt
-from rayflow.evaluation.constant import best_constant
+from rayflow.evaluation.constant import best_constant, is_custom
+from rayflow.evaluation.slices import slices_of
+from rayflow.evaluation.unchanged import unchanged_sentence
 from rayflow.evaluation.verdict import Comparison
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.evaluate import EvaluateStage
@@ -23,14 +25,19 @@ def comparison_of(
     shards = each_shard([artifacts[stage.name]])
     verdicts = [row for index in shards for row in stage.verdicts(artifacts, index)]
     unseen = [row for row in verdicts if row.prompt_id not in seen]
-    answers = [row for row, _ in answered_rows(stage, artifacts) if row.prompt_id not in seen]
+    pairs = [pair for pair in answered_rows(stage, artifacts) if pair[0].prompt_id not in seen]
+    answers, reward = [row for row, _ in pairs], build("reward", stage.reward)
     policy, baseline = (artifacts[side[-1]].manifest().num_rows for side in (stage.policy, stage.baseline))
     return Comparison(
         name=name,
         rows=unseen,
         num_seen=len(verdicts) - len(unseen),
         num_failed=max(0, baseline - policy),
-        constant=best_constant(build("reward", stage.reward), answers),
+        units=stage.units(artifacts, unseen),
+        slices=slices_of(reward, pairs),
+        unchanged=unchanged_sentence(reward, answers),
+        is_custom=all(is_custom(reward, row) for row in answers),
+        constant=best_constant(reward, answers),
         confidence=stage.options.confidence,
         num_resamples=stage.options.num_resamples,
         seed=stage.seed,

@@ -35,10 +35,12 @@ class AnswersSection:
     Attributes:
         wrong: those with the lowest rewards.
         labels: None unless the gold answers are a closed set.
+        untested: the training rows' labels that no held-out row has.
     """
 
     wrong: list[WrongRow]
     labels: Classification | None
+    untested: tuple[str, ...] = ()
 
     @property
     def lead(self) -> str:
@@ -47,11 +49,12 @@ class AnswersSection:
             return ""
         lowest = min(self.labels.labels, key=lambda each: each.recall)
         line = f"Macro-F1: {percent(self.labels.macro_f1)} over {count(len(self.labels.labels), 'label')}."
-        return (
-            line
-            if lowest.recall == 1
-            else f'{line} The lowest recall is {percent(lowest.recall, 0)}, for "{lowest.label}".'
-        )
+        if lowest.recall < 1:
+            line += f' The lowest recall is {percent(lowest.recall, 0)}, for "{lowest.label}".'
+        if self.untested:
+            names = ", ".join(self.untested[:_NUM_DRAWN]) + (", …" if len(self.untested) > _NUM_DRAWN else "")
+            line += f" No held-out row tests {count(len(self.untested), 'label')}: {names}."
+        return line
 
     @property
     def matrix(self) -> dict[str, dict[str, int]]:
@@ -79,17 +82,26 @@ def answers_section(plan: Plan, rows: Sequence[Answered]) -> AnswersSection | No
         for row in lowest[:_NUM_WRONG]
     ]
     is_text = isinstance(reward, ExactVerifier) and reward.options.extraction == "whole"
-    return AnswersSection(wrong, _classification(plan, reward, rows) if is_text else None)
+    labels = _labels(plan, reward, rows) if is_text and not reward.options.separator else {}
+    if not labels:
+        return AnswersSection(wrong, None)
+    result = _classification(labels, reward, rows)
+    return AnswersSection(wrong, result, tuple(sorted(set(labels.values()) - result.confusions.keys())))
 
 
-def _classification(plan: Plan, verifier: ExactVerifier, rows: Sequence[Answered]) -> Classification | None:
+def _labels(plan: Plan, verifier: ExactVerifier, rows: Sequence[Answered]) -> dict[str, str]:
+    """By their normalized text; none unless the answers are a closed set."""
     # The training prompts count too: a few held-out rows seldom repeat a label.
     texts = Counter(
         filter(None, (gold_text(row, verifier) for row in (*rows, *first_prompts(plan, _TRAINING_ROWS))))
     )
     labels = {verifier.normalized(text): text for text, _ in reversed(texts.most_common())}
-    if not is_closed(len(labels), texts.total()):
-        return None
+    return labels if is_closed(len(labels), texts.total()) else {}
+
+
+def _classification(
+    labels: dict[str, str], verifier: ExactVerifier, rows: Sequence[Answered]
+) -> Classification:
     pairs = []
     for row in rows:
         gold = labels[verifier.normalized(verifier.gold_response(row))]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
@@ -19,10 +20,17 @@ CARD = "README.md"
 _SIZES = ("n<1K", "1K<n<10K", "10K<n<100K", "100K<n<1M", "1M<n<10M", "10M<n<100M", "100M<n<1B", "1B<n<10B")
 
 
-def write_data_set(rows: Iterator[dict[str, Any]], schema: pa.Schema, folder: Path, words: str) -> int:
-    """Write the rows, and a card with these words; returns how many rows."""
-    total, in_memory = _write(rows, schema, folder / "data")
-    header = {
+def write_data_set(
+    rows: Iterator[dict[str, Any]], schema: pa.Schema, folder: Path, words: str, as_json: bool = False
+) -> int:
+    """Write the rows, and a card with these words; returns how many rows. Tools need `as_json`."""
+    total, in_memory = (
+        _write_json(rows, folder / "data") if as_json else _write(rows, schema, folder / "data")
+    )
+    title, tags = (
+        ("Completions", ["sft"]) if "completion" in schema.names else ("Preferences", ["dpo", "preference"])
+    )
+    header: dict[str, Any] = {
         "configs": [{"config_name": "default", "data_files": [{"split": "train", "path": "data/train-*"}]}],
         "dataset_info": {
             "features": [{"name": field.name, **_feature(field.type)} for field in schema],
@@ -32,9 +40,11 @@ def write_data_set(rows: Iterator[dict[str, Any]], schema: pa.Schema, folder: Pa
         },
         "size_categories": [_SIZES[max(0, len(str(total)) - 3)]],
         "task_categories": ["text-generation"],
-        "tags": ["dpo", "preference", "rayflow", "synthetic"],
+        "tags": [*tags, "rayflow", "synthetic"],
     }
-    card = f"---\n{yaml.safe_dump(header, sort_keys=False)}---\n\n# Preferences\n\n{words}\n"
+    if as_json:
+        del header["dataset_info"]["features"]
+    card = f"---\n{yaml.safe_dump(header, sort_keys=False)}---\n\n# {title}\n\n{words}\n"
     (folder / CARD).write_text(card, encoding="utf-8")
     return total
 
@@ -56,6 +66,16 @@ def _write(rows: Iterator[dict[str, Any]], schema: pa.Schema, folder: Path) -> t
     for number, path in enumerate(files):
         path.rename(folder / f"train-{number:05d}-of-{len(files):05d}.parquet")
     return total, size
+
+
+def _write_json(rows: Iterator[dict[str, Any]], folder: Path) -> tuple[int, int]:
+    folder.mkdir(parents=True)
+    path, total = folder / "train-00000-of-00001.jsonl", 0
+    with path.open("w", encoding="utf-8") as file:
+        for row in rows:
+            file.write(json.dumps(row) + "\n")
+            total += 1
+    return total, path.stat().st_size
 
 
 def _feature(kind: pa.DataType) -> dict[str, Any]:

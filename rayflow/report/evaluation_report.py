@@ -13,7 +13,6 @@ from pydantic import TypeAdapter
 from rayflow.config.evaluate import EvaluateConfig, SideOptions
 from rayflow.core import formatting as words
 from rayflow.core.rows import Answers
-from rayflow.core.stats import excludes_half
 from rayflow.evaluation.collapse import Collapse, collapse
 from rayflow.evaluation.measures import Measures
 from rayflow.evaluation.side_by_side import Agreement, SideBySide, agreement
@@ -37,6 +36,7 @@ from rayflow.report.benchmarks import (
 )
 from rayflow.report.charts import Figure, Layer, overlaid
 from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
+from rayflow.report.evaluation_verdict import EvaluationVerdict, evaluation_verdict
 from rayflow.report.page import (
     Card,
     JobReport,
@@ -54,7 +54,6 @@ from rayflow.report.page import (
 from rayflow.report.samples import NUM_SAMPLES, SamplesSection, samples_section
 from rayflow.report.win_rate import (
     LENGTH_WARNING,
-    conclusion,
     cut_share,
     few_notes,
     mean_thoughts,
@@ -113,6 +112,7 @@ class EvaluationReport(JobReport):
         benchmark_baseline: the model that the policy is compared with there.
         collapse: both sides' responses by their words; None beside targets.
         criteria: of each reward that has a judge.
+        verdict: None until both sides are measured.
     """
 
     policy: str
@@ -136,6 +136,7 @@ class EvaluationReport(JobReport):
     benchmark_baseline: str = ""
     collapse: Collapse | None = None
     criteria: tuple[CriteriaSection, ...] = ()
+    verdict: EvaluationVerdict | None = None
 
 
 def write_evaluation(data: EvaluationReport, folder: Place) -> Place:
@@ -151,7 +152,7 @@ def content(data: EvaluationReport) -> dict[str, Any]:
         `policy_cut` and `baseline_cut` (shares of the responses that were cut at max_tokens; null for given ones),
         `policy_thought_tokens` and `baseline_thought_tokens` (means; null for a side that does not think),
         `judge_agreement` (an `Agreement` by each reward's name), `benchmarks` (see `benchmarks_summary`), `collapse`;
-        `criteria` (a `CriteriaSection` for each reward that has a judge);
+        `criteria` (a `CriteriaSection` for each reward that has a judge); `choice` (the verdict);
         of `rayflow.evaluation.measures.Measures` the fields `rewards`, `diversity`, `kl` and `side_by_side`.
     """
     names = ("policy", "baseline", "sft", "prompts", "sampling", "judge", "policy_cut", "baseline_cut")
@@ -159,6 +160,7 @@ def content(data: EvaluationReport) -> dict[str, Any]:
     own = {name: getattr(data, name) for name in names}
     own["benchmarks"] = benchmarks_summary(data.benchmarks)
     own["criteria"] = criteria_summary(data.criteria)
+    own["choice"] = data.verdict and data.verdict.summary()
     own["collapse"] = data.collapse and data.collapse.summary()
     own["judge_agreement"] = {name: asdict(each) for name, each in data.agreements.items()}
     for side, thoughts in (("policy", data.policy_thoughts), ("baseline", data.baseline_thoughts)):
@@ -184,7 +186,8 @@ def page(data: EvaluationReport) -> str:
 def lead(data: EvaluationReport) -> str:
     """The result in one or two sentences, and one for each benchmark."""
     benchmarks = benchmarks_lead(data.benchmarks)
-    compared = f"{data.collapse.warning if data.collapse else ''} {_win_rate_lead(data)}".strip()
+    lines = list(data.verdict.lines()) if data.verdict else []
+    compared = "\n".join([*lines[:1], _win_rate_lead(data), *lines[1:]])
     if not benchmarks:
         return compared
     sides = f"Benchmarks, {data.benchmark_baseline} → {data.policy}."
@@ -197,19 +200,19 @@ def _win_rate_lead(data: EvaluationReport) -> str:
         return "The two sides have not been compared yet."
     percent = words.percent
     if found.rewards:
-        name, first = next(iter(found.rewards.items()))
-        won, what = first.win_rate, f"of comparisons with {words.the(data.baseline)} by the reward '{name}'"
+        deciding = data.verdict.comparison if data.verdict else None
+        name = deciding.name if deciding else next(iter(found.rewards))
+        won = deciding.result if deciding and deciding.rows else found.rewards[name].win_rate
+        what = f"of comparisons with {words.the(data.baseline)} by the reward '{name}'"
         prompts, confidence = won.num_prompts, won.confidence
     else:
         judged = found.side_by_side
         assert judged is not None
         won, what = judged.chosen, f"against {words.the(data.baseline)} by the judge, ties count half"
         prompts, confidence = judged.num_prompts, judged.confidence
-    is_settled = excludes_half(won.low, won.high, prompts, won.num_decided, confidence)
     return (
         f"On {words.count(prompts, 'prompt')} {words.the(data.policy)} wins {percent(won.win_rate)} {what} "
-        f"({percent(confidence, 0)} interval {percent(won.low)} to {percent(won.high)}). "
-        + conclusion(won.win_rate, is_settled, "judge")
+        f"({percent(confidence, 0)} interval {percent(won.low)} to {percent(won.high)})."
     )
 
 
@@ -281,7 +284,7 @@ def collect(plan: Plan) -> EvaluationReport:
     policy, baseline = _side_in_words(config.policy), _side_in_words(config.baseline)
     if policy == baseline:  # two folders of one name
         policy, baseline = f"policy ({policy})", f"baseline ({baseline})"
-    judge = config.side_by_side
+    judge, benchmarks = config.side_by_side, benchmark_sections(plan)
     return EvaluationReport(
         **job_facts(plan),
         policy=policy,
@@ -289,7 +292,8 @@ def collect(plan: Plan) -> EvaluationReport:
         sft=model_name(config.model),
         prompts=data_name(config.prompts) if config.prompts else "",
         sampling=_sampling(config) if config.prompts else "",
-        benchmarks=benchmark_sections(plan),
+        benchmarks=benchmarks,
+        verdict=evaluation_verdict(plan, first, benchmarks) if first else None,
         criteria=criteria_sections(plan),
         benchmark_baseline=baseline if config.baseline.samples else "SFT policy",
         rewards={name: title_of(reward) for name, reward in config.rewards.items()},
@@ -466,7 +470,8 @@ def _intervals(found: WinRate | SideBySide) -> str:
     return (
         f"Intervals are {words.percent(found.confidence, 0)} percentile bootstraps over "
         f"{words.count(found.num_prompts, 'prompt')} ({found.num_resamples:,} resamples): they cover the choice of "
-        "prompts, not another training run. Ties count half."
+        "prompts, not another training run. Those of win rates and gains are widened to hold on few prompts. "
+        "Ties count half."
     )
 
 

@@ -16,6 +16,7 @@ from rayflow.core.rows import Answered, Reasons, Task
 from rayflow.core.schema import view
 from rayflow.core.seeds import rng
 from rayflow.core.stats import bootstrap_mean
+from rayflow.evaluation.paired import widened
 from rayflow.evaluation.win_rate import compare
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
@@ -23,6 +24,7 @@ from rayflow.report.samples import Sample
 from rayflow.rewards.base import RewardNeeds
 from rayflow.rewards.guards import Guards
 from rayflow.rewards.judge.reward import JudgeReward
+from rayflow.sources.holdout import units_of
 from rayflow.storage.artifact import Artifact, each_shard
 
 Pair = tuple[Answered, Answered]
@@ -137,7 +139,12 @@ def _rows(scores: Artifact) -> Iterator[Any]:
 def _gain(config: RunConfig, task: str, pairs: Sequence[Pair], verifier: bool) -> Gain:
     after, before = ([row.rewards for row in side] for side in zip(*pairs, strict=True))
     new, old = (np.array([rewards.mean() for rewards in side]) for side in (after, before))
-    gain = bootstrap_mean(new - old, rng(config.seed, "gains", task), confidence=config.evaluate.confidence)
+    confidence, units = config.evaluate.confidence, units_of(row for row, _ in pairs)
+    mean, low, high = bootstrap_mean(new - old, rng(config.seed, "gains", task), confidence=confidence)
+    gain = (
+        mean,
+        *widened((low, high), new - old, confidence, units, max(1.0, abs(mean)) if verifier else np.inf),
+    )
     win_rate = float(np.mean([compare(*rewards)[0] for rewards in zip(after, before, strict=True)]))
     verdicts: list[float] = []
     if verifier:

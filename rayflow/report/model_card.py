@@ -80,7 +80,7 @@ def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[st
         "tags": ["rayflow", loss],
     }
     # A later round goes on with the adapter of the one before, which has the same model below it.
-    base = base_of(str(plan.artifacts["train"].folder / "model")) or config.model
+    base = base_of(str(plan.artifacts["train"].folder / "model")) or _original_model(config)
     if is_hub_id(base):
         header["base_model"] = base.partition("@")[0]
     facts = {
@@ -104,6 +104,11 @@ def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[st
         f"{_serving(folder) if is_adapter else ''}"
         f"## Settings\n\n```yaml\n{settings}```\n"
     )
+
+
+def _original_model(config: RunConfig | RewardConfig) -> str:
+    """A night's own `model` is that of an earlier night."""
+    return (config.evaluate.original_model if isinstance(config, RunConfig) else None) or config.model
 
 
 def _prompting(config: RunConfig, system: str | None) -> str:

@@ -17,7 +17,14 @@ from rayflow.core.rows import Answered
 from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.drift import Drift
 from rayflow.evaluation.limits import LimitResult, check_limits
-from rayflow.evaluation.verdict import UNTRAINED, Comparison, ModelVerdict, Outcome, model_verdict
+from rayflow.evaluation.verdict import (
+    UNTRAINED,
+    Comparison,
+    ModelVerdict,
+    Outcome,
+    deciding_comparisons,
+    model_verdict,
+)
 from rayflow.evaluation.win_rate import WinRate
 from rayflow.pipeline.comparison import comparison_of, seen_prompts
 from rayflow.pipeline.plan import Plan
@@ -46,6 +53,7 @@ _ADVICE: dict[str, str] = {
     Rule.SEEN: "Give prompts.evaluation other prompts, or set prompts.evaluation_fraction.",
     Rule.FLAT: "Read the responses, and use a reward that tells them apart.",
     Rule.BENCHMARK_LOSS: "Try a higher train.stay_close.",
+    Rule.SLICE_LOSS: "Add training rows of that kind, or check their answers.",
     Rule.LOWER_MEAN: "Read the responses that lost most.",
     Rule.FAILURES: "The report lists the failures.",
     Rule.CONSTANT: "Train for more epochs, or add rows with the rarer answers.",
@@ -127,8 +135,9 @@ class VerdictSection:
 
     @property
     def deciding(self) -> Opinion | None:
-        """The first second opinion, or else the training reward."""
-        return next(iter(self.second), self.training)
+        """See `deciding_comparisons`."""
+        name = self.comparison.name if self.comparison else None
+        return next((each for each in self.second if each.name == name), self.training)
 
     @property
     def better(self) -> bool | None:
@@ -165,6 +174,7 @@ def verdict_section(
             comparisons.append(comparison_of(_stage(plan, name), plan.artifacts, seen, name))
             opinions.append(_opinion(plan, comparisons[-1]))
     second = tuple(opinions[:-1])
+    deciding = deciding_comparisons(comparisons[:-1], comparisons[-1]) if comparisons else []
     if second and second[0].is_binary:
         assert plan.method is not None
         rows = answered_rows(_stage(plan, second[0].name), plan.artifacts)
@@ -176,26 +186,25 @@ def verdict_section(
     }
     rewards = [build("reward", each) for each in config.rewards]
     check = partial(
-        check_limits, config.limits, rewards=rewards, is_confirmed=bool(second) and second[0].direction > 0
+        check_limits,
+        config.limits,
+        rewards=rewards,
+        is_confirmed=any(each.name and each.direction > 0 for each in deciding[:1]),
     )
     limits = check(pairs, drift)
     if original:
         limits = _with_accumulated(
             limits, *(check(answered_rows(each, plan.artifacts), None) for each in original.values())
         )
-    results = {
-        name: each["difference"] for name, each in (benchmarks_summary(benchmarks) or {}).items() if each
-    }
-    fallen = [name for name, each in results.items() if each["significant"] and each["mean"] < 0]
     return VerdictSection(
         verdict=UNTRAINED
         if plan.is_untrained
-        else model_verdict(comparisons[:-1] or comparisons, limits.broken, fallen),
+        else model_verdict(deciding, limits.broken, fallen_benchmarks(benchmarks)),
         limit_result=limits,
         original={side: comparison_of(stage, plan.artifacts, ()).result for side, stage in original.items()},
         training=opinions[-1] if opinions else None,
         second=second,
-        comparison=comparisons[0] if comparisons else None,
+        comparison=deciding[0] if deciding else None,
         checked=checked,
         drift=drift,
         limits=config.limits,
@@ -204,6 +213,25 @@ def verdict_section(
         learning_rate=winner(candidates).learning_rate if candidates else config.train.rates[0],
         scale=winner(candidates).scale if candidates else 1.0,
     )
+
+
+def fallen_benchmarks(benchmarks: Sequence[BenchmarkSection]) -> list[str]:
+    """The names of those with a significant drop."""
+    results = {
+        name: each["difference"] for name, each in (benchmarks_summary(benchmarks) or {}).items() if each
+    }
+    return [name for name, each in results.items() if each["significant"] and each["mean"] < 0]
+
+
+def evidence_lines(comparison: Comparison, verdict: ModelVerdict) -> Iterator[str]:
+    """What the win rate does not show."""
+    if comparison.has_mean_gain:
+        yield "The gain is in the mean reward, which rose significantly. The win rate does not show it."
+    if verdict.outcome == Outcome.BETTER and comparison.constant:
+        yield comparison.constant.sentence
+    if comparison.unchanged:
+        yield comparison.unchanged
+    yield from (f"Warning: {each}." for each in comparison.warnings)
 
 
 def _with_accumulated(own: LimitResult, baseline: LimitResult, policy: LimitResult) -> LimitResult:
@@ -252,7 +280,7 @@ def verdict_lead(section: VerdictSection, training_gain: str) -> Iterator[str]:
         yield "The run's model is a copy of the starting model."
         return
     if verdict.outcome == Outcome.UNMEASURED and verdict.broken:
-        yield _broken(verdict.broken)
+        yield broken_sentence(verdict.broken)
     if warnings := section.limit_result.warnings:
         yield f"Warning: {'; '.join(warnings)}. Read the responses to check that the task asks for this."
     if comparison and comparison.rows and comparison.num_seen:
@@ -265,11 +293,17 @@ def verdict_lead(section: VerdictSection, training_gain: str) -> Iterator[str]:
     else:
         yield f"{training_gain} There is no second opinion (evaluate.rewards)."
     for each in section.second:
-        if section.training is not None and each.direction != section.training.direction:
+        if (
+            section.training
+            and section.deciding is not section.training
+            and each.direction != section.training.direction
+        ):
             said = (_conclusion(opinion) for opinion in (each, section.training))
             yield "They disagree: '{}' finds {}, and the training reward finds {}.".format(each.name, *said)
-    if section.better and comparison and comparison.constant:
-        yield comparison.constant.sentence
+    if section.second and section.deciding is not section.second[0]:
+        yield f"Every response passes '{section.second[0].name}', so the next reward decides."
+    if comparison:
+        yield from evidence_lines(comparison, verdict)
     if section.drift is not None:
         yield section.drift.sentence
     if section.learning_rate is None:
@@ -290,7 +324,8 @@ def _conclusion(opinion: Opinion) -> str:
     return {1: "a gain", 0: "no clear change", -1: "a loss"}[opinion.direction]
 
 
-def _broken(broken: dict[str, str]) -> str:
+def broken_sentence(broken: dict[str, str]) -> str:
+    """Of `LimitResult.broken`."""
     return f"The model breaks {' and '.join(broken)}: {'; '.join(broken.values())}."
 
 
@@ -309,7 +344,7 @@ def _cause(section: VerdictSection) -> str:
         return _cause_in_search(section)
     verdict, deciding = section.verdict, section.deciding
     if verdict.broken and verdict.outcome == Outcome.WORSE:
-        return f"{_broken(verdict.broken)} {_limit_advice(verdict.broken, section)}"
+        return f"{broken_sentence(verdict.broken)} {_limit_advice(verdict.broken, section)}"
     rule, reason = next(iter(verdict.reasons.items()))
     worse = f"The trained model is worse. {reason} " if verdict.outcome == Outcome.WORSE else ""
     if rule in _ADVICE:
@@ -322,11 +357,8 @@ def _cause(section: VerdictSection) -> str:
         )
     if worse:
         return f"{worse}Read the responses that lost most, and try a lower learning rate."
-    if deciding.win_rate > 0.5:
-        return (
-            f"The gain on {count(deciding.num_prompts, 'prompt')} may be chance. Add evaluation prompts to "
-            "confirm it, or training prompts to enlarge it."
-        )
+    if section.comparison and (more := section.comparison.more_prompts):
+        return f"The gain on {count(deciding.num_prompts, 'prompt')} may be chance. {more}"
     return _cause_of_no_gain(section, [section.drift.kl] if section.drift else [])
 
 
@@ -414,7 +446,11 @@ def verdict_summary(section: VerdictSection | None) -> dict[str, Any]:
             "cause": _cause(section) if section.better is False else None,
             "broken": section.verdict.broken,
             "faults": section.limit_result.faults,
-            "warnings": section.limit_result.warnings,
+            "warnings": [
+                *section.limit_result.warnings,
+                *(section.comparison.warnings if section.comparison else ()),
+            ],
+            "decided_by": section.comparison and section.comparison.name,
             "original": {side: asdict(each) for side, each in section.original.items()},
             "candidates": [asdict(each) for each in section.candidates],
         },

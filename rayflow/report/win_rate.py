@@ -241,8 +241,8 @@ def evaluation_notes(section: EvaluationSection, penalty: float | None) -> list[
         found.append(f"{unstopped_note('the trained model', *shares)} {todo.capitalize()}{sense}.")
     found.append(
         f"The interval is a {words.percent(section.confidence, 0)} percentile bootstrap over "
-        f"{words.count(section.num_prompts, 'prompt')} ({section.num_resamples:,} resamples): it covers the "
-        "choice of held-out prompts, not another training run. Ties count half"
+        f"{words.count(section.num_prompts, 'prompt')} ({section.num_resamples:,} resamples), widened to hold on few "
+        "prompts. It covers the choice of held-out prompts, not another training run. Ties count half"
         + (f" ({words.percent(section.tie_rate)} of comparisons were ties)." if section.tie_rate else ".")
     )
     return found + few_notes(section.num_prompts)
@@ -254,7 +254,7 @@ def few_notes(num_prompts: int) -> list[str]:
         return []
     prompts = words.count(num_prompts, "prompt")
     return [
-        f"With {prompts} the intervals are too narrow; use at least {FEW_PROMPTS} prompts, better several hundred."
+        f"With {prompts} most intervals are too narrow; use at least {FEW_PROMPTS} prompts, better several hundred."
     ]
 
 

@@ -33,6 +33,7 @@ UNANSWERED = "no response came to an answer"
 """All that a model has said, or the data gives, ended in thoughts: nothing to learn, so dropped, not failed."""
 BEYOND_LIMITS = "pair beyond the limits"
 """Left out because the configuration limits which pairs are learned from: dropped, not failed."""
+UNLABELLED = "row without an answer"
 OTHER_SPLIT = "another split"
 """Left out because the configuration asks for one split: dropped, not failed."""
 

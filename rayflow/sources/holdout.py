@@ -89,12 +89,23 @@ class Split:
 
 def in_range(hash_range: tuple[float, float], key: str) -> bool:
     """Whether a key hashes into [low, high)."""
-    return hash_range[0] <= int(_digest(key)[:12], 16) / 16**12 < hash_range[1]
+    return hash_range[0] <= position_of(key) < hash_range[1]
+
+
+def position_of(key: str) -> float:
+    """A key's hash, in [0, 1)."""
+    return int(_digest(key)[:12], 16) / 16**12
 
 
 def unit_of(row: Prompt) -> str | None:
     """A row's value of `split_by`; None without that setting."""
     return row.columns.get(UNIT_COLUMN) if UNIT_COLUMN in (row.metadata or "") else None
+
+
+def units_of(rows: Iterable[Prompt]) -> list[str] | None:
+    """The unit of each row; None if no two rows share one."""
+    units = [unit_of(row) or row.prompt_id for row in rows]
+    return units if len(set(units)) < len(units) else None
 
 
 def user_messages(row: Prompt) -> list[str]:

@@ -47,6 +47,11 @@ class PromptSource(Options):
         prompt_template: builds the user's message from a row's columns, as in "Which team? {Customer Note}".
             `{question}` is the row's own prompt. Write a literal brace twice. A mix passes it on to its datasets.
         target_column: the column of the reference answers, which `source: targets` trains on. If unset, a usual name.
+        target_list: what is trained of a list in `target_column`: its "first" item, since the others are
+            alternatives, or "all" of it as JSON.
+        require_target: skip and count the rows whose `target_column` is empty, as in a partly labelled sheet.
+        detect_columns: give columns a role by their usual names, such as `system` or `tools`. With false, only the
+            template and the named columns reach the model.
         encoding: the encoding of text files, by its Python name, such as cp1252. If unset, UTF-8, or else a guess
             from the file's bytes.
         revision: a branch, tag or commit of a Hub dataset. If unset, the current main branch.
@@ -71,7 +76,8 @@ class PromptSource(Options):
             reward, reasoning and finish_reason. A role that is not named is found by its usual names.
         reward_column: the same as `columns.reward`. With false, the configured reward scores a log's responses.
         reward_values: the number for each rating, such as {like: 1, dislike: 0}. Null marks a response as unrated.
-        reader_version: for compatibility with older jobs, which keep their version. Versions 1 and 2 split by the
+        reader_version: for compatibility with older jobs, which keep their version. Versions up to 3 drop the nulls and
+            spaces of JSON targets, and reject image columns also with a template. Versions 1 and 2 split by the
             exact first user message. Version 1 also reads IFEval and HumanEval as plain text, treats MT-Bench's second
             question as an answer, and rejects MBPP and structured targets. It also applies to nested datasets.
     """
@@ -87,6 +93,9 @@ class PromptSource(Options):
     chat: Annotated[bool | None, Earlier(absent=None)] = None
     prompt_template: Annotated[str | None, Earlier(absent=None)] = None
     target_column: Annotated[str | None, Earlier(absent=None)] = None
+    target_list: Annotated[Literal["first", "all"], Earlier(absent="first")] = "first"
+    require_target: Annotated[bool, Earlier(absent=False)] = False
+    detect_columns: Annotated[bool, Earlier(absent=True)] = True
     encoding: Annotated[str | None, Earlier(absent=None)] = None
     revision: Annotated[str | None, Earlier(absent=None)] = None
     config: Annotated[str | None, Earlier(absent=None)] = None
@@ -105,7 +114,7 @@ class PromptSource(Options):
     reward_values: Annotated[
         dict[str, FiniteFloat | None], BeforeValidator(_text_keys), Earlier(absent={})
     ] = {}
-    reader_version: Annotated[Literal[1, 2, 3], Earlier(absent=1, defaults=(2,))] = 3
+    reader_version: Annotated[Literal[1, 2, 3, 4], Earlier(absent=1, defaults=(2, 3))] = 4
 
     @property
     def name(self) -> str:
@@ -124,8 +133,8 @@ class PromptSource(Options):
         if self.hash_range is None or self.name != train.name:
             return self
         settings: dict[str, Any] = {}
-        if self.reader_version > 2 >= train.reader_version:  # added to a stored job
-            settings["reader_version"] = 2
+        if self.reader_version > max(2, train.reader_version):  # added to a stored job
+            settings["reader_version"] = max(2, train.reader_version)
         if self.split_by is None and train.split_by is not None:
             settings["split_by"] = train.split_by
         return self.model_copy(update=settings)

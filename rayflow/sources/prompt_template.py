@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from string import Formatter, ascii_uppercase
 from typing import Any
 
@@ -63,15 +65,15 @@ def cell(name: str, values: Mapping[str, Any]) -> str:
     Raises:
         RowError: the row lacks the column.
     """
-    return _text(name, _cell_value(name, values))
+    return _text(name, cell_value(name, values))
 
 
 def target_cell(name: str, values: Mapping[str, Any]) -> str:
     """`cell` for a column of gold answers."""
-    return target_text(_cell_value(name, values))
+    return target_text(cell_value(name, values))
 
 
-def _cell_value(name: str, values: Mapping[str, Any]) -> Any:
+def cell_value(name: str, values: Mapping[str, Any]) -> Any:
     value = value_at(values, name)
     if value is MISSING:
         raise RowError(MISSING_COLUMN, f"has no column '{name}'; it has {', '.join(map(repr, values))}")
@@ -89,6 +91,29 @@ def target_text(value: Any) -> str:
     if isinstance(value, dict):  # Parquet gives each row the keys of all
         value = {key: each for key, each in value.items() if each is not None}
     return json_text(value) if isinstance(value, list) else _text("", value)
+
+
+def written_target(value: Any, whole_list: bool = False, is_padded: bool = False) -> str:
+    """`target_text`, but JSON stays as the user wrote it. `is_padded`: Parquet gives each object the keys of all."""
+    value = json_value(value)
+    parsed = stored_as_text(value) if isinstance(value, str) else value
+    is_json = isinstance(parsed, dict) or (
+        isinstance(parsed, list) and (whole_list or any(isinstance(each, dict | list) for each in parsed[:1]))
+    )
+    if not is_json:
+        return target_text(value)
+    if not isinstance(value, str):
+        return json_text(_unpadded(value) if is_padded else value)
+    with suppress(ValueError):
+        json.loads(value)
+        return value
+    return json_text(parsed)  # pandas writes Python's notation into a CSV cell
+
+
+def _unpadded(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _unpadded(each) for key, each in value.items() if each is not None}
+    return list(map(_unpadded, value)) if isinstance(value, list) else value
 
 
 def read_templated(

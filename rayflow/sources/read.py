@@ -26,6 +26,7 @@ from rayflow.sources.base import (
     OTHER_SPLIT,
     UNANSWERED,
     UNDESIRED,
+    UNLABELLED,
     RowError,
 )
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
@@ -49,7 +50,7 @@ OTHER_CHECKS = "duplicate prompt with other columns"
 UNFIT = "bundled prompt does not fit the model"
 DROPPED = frozenset(
     {*DUPLICATES.values(), OTHER_SPLIT, NO_PREFERENCE, UNDESIRED, SAME, NEAR, IN_BENCHMARK, BEYOND_LIMITS}
-    | {UNANSWERED, OTHER_CHECKS, UNFIT, IN_OTHER_UNIT, *given.SKIPPED}
+    | {UNANSWERED, UNLABELLED, OTHER_CHECKS, UNFIT, IN_OTHER_UNIT, *given.SKIPPED}
 )
 """Reasons of rows that were left out on purpose: counted, but not as failed."""
 Rewrite = Callable[[Prompt], Prompt | Failure]
@@ -206,6 +207,9 @@ def _parts(source: PromptSource) -> list[PromptSource]:
             reward_values=part.reward_values or source.reward_values,
             split_by=part.split_by or source.split_by,
             target_column=part.target_column or source.target_column,
+            target_list="all" if source.target_list == "all" else part.target_list,
+            require_target=part.require_target or source.require_target,
+            detect_columns=part.detect_columns and source.detect_columns,
             reward_column=source.reward_column if part.reward_column is None else part.reward_column,
         )
         for part, task in zip(source.mix, tasks, strict=True)

@@ -30,12 +30,14 @@ from rayflow.sources.base import (
     OTHER_SPLIT,
     TOO_LONG,
     UNDESIRED,
+    UNLABELLED,
     Layout,
     RowError,
 )
 from rayflow.sources.columns.canonical import UNREAD, Canonical, canonical
 from rayflow.sources.columns.named import NamedColumns, NamedRow
 from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty
+from rayflow.sources.columns.paths import MISSING, value_at
 from rayflow.sources.columns.winners import Verdicts
 from rayflow.sources.dedup import (
     normalized,
@@ -51,7 +53,7 @@ from rayflow.sources.layouts.prompts import parse_prompt
 from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
 from rayflow.sources.metadata import checks_of, json_text, metadata_of
 from rayflow.sources.options import PromptSource
-from rayflow.sources.prompt_template import cell, read_templated, target_cell
+from rayflow.sources.prompt_template import cell, cell_value, read_templated, target_cell, written_target
 from rayflow.sources.published import GYM_REQUEST, gym_request, read_published
 from rayflow.sources.tool_conversations import uses_tools, without_nulls
 from rayflow.storage.paths import as_place
@@ -99,7 +101,7 @@ class RowReader:
                     f"{source.name}: {setting} cannot be combined with the layout '{source.layout.kind}'."
                 )
         self._named = NamedColumns(source, with_reward=False)
-        self._has_prompts = False
+        self._has_prompts = self._is_columnar = False
         self._verdicts = Verdicts()
         self._labelled = labelled
         self._labels: list[str] = []  # columns of the last row that called its answer good or bad
@@ -114,16 +116,17 @@ class RowReader:
             first = list(islice(rows, FIRST_ROWS))
             self._look_ahead([self._named.apply(row.values) for row in first])
             rows = chain(first, rows)
-        path, from_table, is_columnar = None, False, False
+        path, from_table = None, False
         for count, row in enumerate(rows, start=1):
             if row.path is not path:
                 path, from_table = row.path, form_of(row.path.name) in _TABLES
-                is_columnar = form_of(row.path.name) in _COLUMNAR
+                self._is_columnar = form_of(row.path.name) in _COLUMNAR
             where = f"{row.path}, row {row.number}"
             try:
+                self._check_labelled(row.values)
                 named = self._named.apply(row.values)
                 if self._is_cut(named):
-                    if is_columnar:  # a null column stays, since a reward may ask for it
+                    if self._is_columnar:  # a null column stays, since a reward may ask for it
                         named = self._named.apply(
                             {name: without_nulls(each) for name, each in row.values.items()}
                         )
@@ -164,9 +167,21 @@ class RowReader:
         found = plain(values) if template is None else read_templated(values, template, plain)
         row.restore(found.columns)
         if "target" in self._named.paths:
-            read_cell = target_cell if self._source.reader_version > 2 else cell
-            found.values["target"] = read_cell(self._named.paths["target"], row.raw).strip() or None
+            found.values["target"] = self._target(row.raw).strip() or None
         return found
+
+    def _target(self, row: dict[str, Any]) -> str:
+        source, path = self._source, self._named.paths["target"]
+        if source.reader_version > 3 or source.target_list == "all":
+            return written_target(cell_value(path, row), source.target_list == "all", self._is_columnar)
+        return (target_cell if source.reader_version > 2 else cell)(path, row)
+
+    def _check_labelled(self, row: dict[str, Any]) -> None:
+        if not self._source.require_target or (path := self._named.paths.get("target")) is None:
+            return
+        text = "" if value_at(row, path) is MISSING else self._target(row).strip()
+        if not text or (text == "[]" and self._source.target_list == "first"):
+            raise RowError(UNLABELLED, f"'{path}' is empty")
 
     def single(self, values: dict[str, Any]) -> Prompt:
         """The record of a row that is the whole source."""
@@ -178,7 +193,7 @@ class RowReader:
         """Whether a row is read by `next_turns`. Preferences whose answers are read have a layout of their own."""
         if self._own or self._source.reader_version == 1:
             return False
-        with_tools = has_tools(row.values)
+        with_tools = has_tools(row.unused)
         if not (self._source.assistant_turns == "each" or with_tools):
             return False
         values = self._canonical(row, row.values).values
@@ -243,7 +258,7 @@ class RowReader:
                 name: "rejected" if role == "target" else role for name, role in self._roles.items()
             }
         of_turns = not self._prompts_only and not self._of_one and is_of_turns(values)
-        refuse_tools_and_images(row.values, "the row", IMAGES if of_turns else TOOLS_AND_IMAGES)
+        refuse_tools_and_images(row.unused, "the row", IMAGES if of_turns else TOOLS_AND_IMAGES)
         if GYM_REQUEST in self._roles:
             refuse_tools_and_images(gym_request(row.values), GYM_REQUEST)
         if found.undecided is not None and found.undecided.reason == MULTIPLE_CHOICE:

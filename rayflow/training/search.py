@@ -41,6 +41,7 @@ class Candidate:
         reasons: those of its verdict (see `ModelVerdict`).
         training_seconds, validation_seconds: what it added to the run.
         tie_margin: a win rate that is lower by no more than this ties with it (see `tie_margin`).
+        has_mean_gain: see `Comparison`.
     """
 
     learning_rate: float | None
@@ -55,12 +56,13 @@ class Candidate:
     training_seconds: float = 0.0
     validation_seconds: float = 0.0
     tie_margin: float = 0.0
+    has_mean_gain: bool = False
 
     @property
     def faults(self) -> list[str]:
         """Why it cannot win, whatever its win rate. A gain need not be significant on the validation prompts."""
-        mean = self.reasons.get(Rule.LOWER_MEAN)
-        return [*self.broken.values(), *([mean[0].lower() + mean[1:-1]] if mean else [])]
+        reasons = filter(None, map(self.reasons.get, (Rule.LOWER_MEAN, Rule.SLICE_LOSS)))
+        return [*self.broken.values(), *(text[0].lower() + text[1:-1] for text in reasons)]
 
     @property
     def name(self) -> str:
@@ -112,9 +114,14 @@ def winner(candidates: Sequence[Candidate]) -> Candidate:
 def contenders(candidates: Sequence[Candidate]) -> list[Candidate]:
     """The eligible candidates that beat the starting model, and tie with the best. No other one can win later."""
     start, *trained = candidates
-    eligible = [each for each in trained if not each.faults and (each.win_rate or 0) > (start.win_rate or 0)]
+    eligible = [each for each in trained if not each.faults and _beats(each, start)]
     bar = max(((each.win_rate or 0) - each.tie_margin for each in eligible), default=0)
     return [each for each in eligible if (each.win_rate or 0) >= bar]
+
+
+def _beats(candidate: Candidate, start: Candidate) -> bool:
+    is_ahead = start.reward is None or (candidate.reward or 0) > start.reward
+    return (candidate.win_rate or 0) > (start.win_rate or 0) or (candidate.has_mean_gain and is_ahead)
 
 
 def unvalidated(candidates: Sequence[Candidate]) -> list[Candidate]:

@@ -36,7 +36,7 @@ def test_the_interval_is_paired() -> None:
 
 def test_a_few_unanimous_questions_are_not_significant() -> None:
     found = compare([outcome(0)] * 3, [outcome(1)] * 3)
-    assert found.difference.low == 1 and not found.difference.significant
+    assert found.difference.low <= 0 and not found.difference.significant
 
 
 def test_instruction_level_accuracy_weighs_instructions_not_prompts() -> None:

@@ -8,7 +8,7 @@ from rayflow.core.rows import Verdict
 from rayflow.core.stats import sign_flip_p
 from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.constant import Constant
-from rayflow.evaluation.verdict import Comparison, Outcome, model_verdict
+from rayflow.evaluation.verdict import Comparison, Outcome, deciding_comparisons, model_verdict
 from rayflow.refresh.model.gate import standing_objections
 
 SIZES = [8, 20, 50, 200, 1000]
@@ -148,3 +148,63 @@ def test_a_night_with_the_defaults_never_disagrees_with_its_run():
         assert is_held_back == (verdict.outcome != Outcome.BETTER)
         seen.add(verdict.outcome)
     assert seen == set(Outcome)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("customers", [10, 30])
+def test_an_equal_model_is_better_in_at_most_3_percent_of_trials_with_grouped_rows(customers):
+    rng, better, covered = np.random.default_rng(customers), [], []
+    for _ in range(1000):
+        units = np.arange(customers).repeat(rng.integers(2, 20, customers))
+        sides = (rng.random(len(units)) < rng.beta(1, 1, customers)[units] for _ in range(2))
+        found = comparison(*sides, units=units.astype(str).tolist())
+        better.append(model_verdict([found], {}).outcome == Outcome.BETTER)
+        covered.append(found.result.low <= 0.5 <= found.result.high)
+    print(customers, np.mean(better), np.mean(covered))
+    assert np.mean(better) <= 0.03 and np.mean(covered) >= 0.93
+
+
+@pytest.mark.parametrize(
+    "size", [pytest.param(n, marks=pytest.mark.long if n < 50 else pytest.mark.slow) for n in (20, 50, 300)]
+)
+def test_intervals_cover_the_truth_and_agree_with_the_verdict(size):
+    rng = np.random.default_rng(size)
+    for after, before, samples in [
+        (0.89, 0, 1),
+        (0.97, 0, 1),
+        (0.1, 0, 1),
+        (0.5, 0, 1),
+        (0.9, 0.8, 1),
+        (0.6, 0.4, 4),
+    ]:
+        trials = [
+            comparison(*(rng.random((size, samples)) < p for p in (after, before))) for _ in range(1000)
+        ]
+        coverage = np.mean(
+            [each.result.low <= (1 + after - before) / 2 <= each.result.high for each in trials]
+        )
+        print(size, after, before, coverage)
+        assert coverage >= 0.93
+        assert all((each.result.low > 0.5) == (each.win_direction > 0) for each in trials)
+
+
+def test_22_right_answers_of_22_leave_room_for_89_percent():
+    assert 2 * comparison([1] * 22, [0] * 22).result.low - 1 == pytest.approx(0.757, abs=0.001)
+
+
+def test_a_gain_that_may_be_chance_says_how_many_prompts_would_do():
+    after, before = [1] * 20 + [0] * 10, [0] * 20 + [1] * 10
+    assert comparison(after, before).result.low <= 0.5
+    assert "about 71 evaluation prompts" in decided(after, before).reasons[Rule.NO_GAIN]
+
+
+def test_fixing_rare_disasters_is_a_gain():
+    after, before = np.tile([0.0, -0.2], 100), np.tile([-0.2, 0.0], 100)
+    before[:20:2] = -30
+    assert comparison(after, before).win_direction == 0 and decided(after, before).outcome == Outcome.BETTER
+
+
+def test_a_check_that_every_response_passes_leaves_the_decision_to_the_next_reward():
+    passed, failed, gain = (comparison([a] * 9, [b] * 9) for a, b in ((1, 1), (0, 0), (1, 0)))
+    assert deciding_comparisons([passed], gain) == deciding_comparisons([passed, gain], failed) == [gain]
+    assert deciding_comparisons([failed], gain) == [failed]

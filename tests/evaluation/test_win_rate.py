@@ -128,14 +128,14 @@ def test_a_few_unanimous_prompts_do_not_exclude_half():
 
 def test_a_few_wins_among_many_ties_do_not_exclude_half():
     few = win_rate([verdict_of(1.0)] * 5 + [verdict_of(0.5)] * 300)
-    assert few.low > 0.5
+    assert few.low <= 0.5
     assert not few.excludes_half
     assert win_rate([verdict_of(1.0)] * 6 + [verdict_of(0.5)] * 300).excludes_half
 
 
-def test_one_prompt_gives_a_point():
+def test_one_prompt_gives_an_interval_around_one_half():
     result = win_rate([verdict_of(0.75)])
-    assert (result.low, result.win_rate, result.high) == (0.75, 0.75, 0.75)
+    assert result.low < 0.5 < result.win_rate == 0.75 < result.high
     assert not result.excludes_half
 
 
@@ -147,7 +147,7 @@ def test_no_verdicts_is_an_error():
 def test_the_seed_alone_decides_the_interval():
     rows = [verdict_of(share) for share in np.random.default_rng(0).random(50)]
     assert win_rate(rows, seed=1) == win_rate(rows, seed=1)
-    assert win_rate(rows, seed=1) != win_rate(rows, seed=2)
+    assert len({win_rate(rows, seed=seed, num_resamples=50) for seed in range(20)}) > 1
 
 
 @given(rewards, rewards)

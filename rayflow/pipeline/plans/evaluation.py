@@ -309,6 +309,7 @@ def evaluation_of_run(folder: Place) -> dict[str, Any]:
         "chat": stored["chat"],
         "sample": {**sampling, "engine": run.policy_engine.model_dump(mode="json")},
         "interval": {name: stored["evaluate"][name] for name in ("confidence", "num_resamples")},
+        "limits": run.limits.model_dump(mode="json"),
         "max_failed_fraction": run.max_failed_fraction,
         "compute": stored["compute"],
     }

@@ -6,7 +6,8 @@ from rayflow.config.job_kinds import RUN, JobKind
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.run_dir import job_of, stored_config
-from rayflow.storage.paths import Place
+from rayflow.storage.files import read_json
+from rayflow.storage.paths import Place, as_place
 
 
 def open_any(folder: Place) -> Plan:
@@ -31,6 +32,19 @@ def open_plan(folder: Place) -> Plan:
     if kind is not RUN:
         raise _not_read(folder, kind)
     return open_any(folder)
+
+
+def served_run(folder: Place) -> Place:
+    """For a nightly table, the run that trained its model in service. Any other directory stays as it is."""
+    if not (folder / "serving.json").is_file():
+        return folder
+    pointer = read_json(folder / "serving.json")
+    if pointer["version"]:
+        return folder / "trained" / f"version-{pointer['version']}"
+    run = as_place(pointer["model"]).parent.parent
+    if not (run / "run.json").is_file():
+        raise ArtifactError(f"{folder} has not promoted a model yet. It serves {pointer['model']}.")
+    return run
 
 
 def _not_read(folder: Place, kind: JobKind) -> ArtifactError:

@@ -13,7 +13,7 @@ from typing import Any
 
 from rayflow.config import EvaluationOptions
 from rayflow.core.options import KindOptions, build
-from rayflow.core.rows import Answered, Answers, ComparedVerdict, Failure, Verdict
+from rayflow.core.rows import Answered, Answers, ComparedVerdict, Failure, Prompt, Verdict
 from rayflow.core.schema import to_table, view
 from rayflow.errors import DataError, RewardError
 from rayflow.evaluation.win_rate import comparable, compare_all, compared_verdict
@@ -22,7 +22,8 @@ from rayflow.pipeline.stages.rubric import CriterionWeights, on_same_criteria
 from rayflow.rewards.base import PairwiseReward, close_reward
 from rayflow.rewards.by_task import is_verified
 from rayflow.runtime.activity import counted_call
-from rayflow.storage.artifact import Artifact
+from rayflow.sources.holdout import units_of
+from rayflow.storage.artifact import Artifact, each_shard
 
 
 @dataclass(kw_only=True)
@@ -68,8 +69,17 @@ class EvaluateStage(WholeStage):
             confidence=self.options.confidence,
             num_resamples=self.options.num_resamples,
             seed=self.seed,
+            units=self.units(context.artifacts, found),
         )
         return {"win_rate": asdict(result)}
+
+    def units(self, artifacts: dict[str, Artifact], rows: Sequence[Verdict]) -> list[str] | None:
+        """See `units_of`."""
+        sources = [artifacts[self.policy[0]]]
+        prompts = {
+            row.prompt_id: row for index in each_shard(sources) for row in read_rows(sources, index, Prompt)
+        }
+        return units_of(prompts[row.prompt_id] for row in rows)
 
     def verdicts(self, artifacts: dict[str, Artifact], index: int) -> list[Verdict]:
         """Those of one shard, from the stored rewards or comparisons."""

@@ -194,6 +194,7 @@ class SearchStage(TrainStage):
             **{name: getattr(result, name) * answered for name in ("win_rate", "low", "high")},
             reward=result.policy_reward,
             tie_margin=tie_margin(result.win_rate, result.low, result.high),
+            has_mean_gain=comparison.has_mean_gain,
             broken=decided.broken,
             reasons=decided.reasons,
             validation_seconds=time.monotonic() - begin,

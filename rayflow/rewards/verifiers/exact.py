@@ -6,6 +6,8 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Annotated, Literal
 
+from pydantic import Field
+
 from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.errors import RewardError
@@ -35,6 +37,7 @@ class ExactVerifier(Verifier[frozenset[str]]):
             list_in_text: what a gold answer such as '["Rome", "Roma"]' is where it is text, as in a CSV cell: a list
                 of "alternatives", or the "literal" response. If unset, such a row fails unless the column is `answers`
                 or `targets`.
+            separator: the answer is a set of labels, joined by this text. Their order does not count.
         """
 
         kind: str = "exact"
@@ -42,6 +45,7 @@ class ExactVerifier(Verifier[frozenset[str]]):
         ignore_case: bool = False
         ignore_punctuation: bool = False
         list_in_text: Annotated[Literal["alternatives", "literal"] | None, Earlier(absent=None)] = None
+        separator: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
 
     is_light = True
 
@@ -117,6 +121,11 @@ class ExactVerifier(Verifier[frozenset[str]]):
 
     def normalized(self, text: str) -> str:
         """A text as it is compared."""
+        if (separator := self.options.separator) is None:
+            return self._normalized(text)
+        return separator.join(sorted(set(map(self._normalized, text.split(separator))) - {""}))
+
+    def _normalized(self, text: str) -> str:
         text = unicodedata.normalize("NFC", text.casefold() if self.options.ignore_case else text)
         if self.options.ignore_punctuation:
             text = "".join(

@@ -49,14 +49,20 @@ class JsonFieldsVerifier(Verifier[Any]):
 
     def gold(self, prompt: Prompt) -> Any:
         """The gold object."""
-        name, value = next(iter(gold_values(prompt, self.options.column, GOLD_COLUMNS).items()))
+        name, value = self._cell(prompt)
         if (parsed := json_object(value)) is None:
             raise RewardError(f"the gold answer in '{name}' must be a JSON object, not {value!r:.80}")
         return parsed
 
     def gold_column(self, prompt: Prompt) -> str:
         """See `RewardNeeds`."""
-        return column_name(prompt, next(iter(gold_values(prompt, self.options.column, GOLD_COLUMNS))))
+        return column_name(prompt, self._cell(prompt)[0])
+
+    def _cell(self, prompt: Prompt) -> tuple[str, Any]:
+        column = self.options.column
+        if column is not None and prompt.columns.get(column) == []:  # nothing to extract is an answer too
+            return column, []
+        return next(iter(gold_values(prompt, column, GOLD_COLUMNS).items()))
 
     def gold_response(self, prompt: Prompt) -> str:
         """The gold object as JSON."""

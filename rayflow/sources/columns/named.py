@@ -9,8 +9,10 @@ from typing import Any
 from rayflow.errors import DataError
 from rayflow.sources.columns.conversations import is_message, stored_conversation
 from rayflow.sources.columns.names import (
+    IMAGES,
     KNOWN,
     LOGGED_RESPONSES,
+    TOOLS_AND_IMAGES,
     WRAPPED,
     Columns,
     by_role,
@@ -19,7 +21,7 @@ from rayflow.sources.columns.names import (
 )
 from rayflow.sources.columns.paths import MISSING, column_of, decoded, value_at
 from rayflow.sources.options import PromptSource
-from rayflow.sources.prompt_template import template_fields
+from rayflow.sources.prompt_template import QUESTION, template_fields
 from rayflow.sources.tool_conversations import CALL_COLUMNS
 
 _ASKED = frozenset(
@@ -37,12 +39,19 @@ class NamedRow:
         values: the named parts of the prompt under their usual names, and the columns whose roles may be guessed.
         roles: of the named columns, by the file's names.
         placed: the names in `values` that are not the file's.
+        in_template: the template's columns, if one of them is named like tools or images.
     """
 
     raw: dict[str, Any]
     values: dict[str, Any]
     roles: dict[str, str]
     placed: Collection[str] = ()
+    in_template: Collection[str] = ()
+
+    @property
+    def unused(self) -> dict[str, Any]:
+        """The values that the template does not turn into text."""
+        return {name: value for name, value in self.values.items() if name not in self.in_template}
 
     def restore(self, columns: Columns) -> None:
         """Give the columns the file's names again, which the dry run and the metadata use."""
@@ -115,7 +124,7 @@ class NamedColumns:
             if is_taken and not (role == "target" and _is_answer_anyway(column, row)):
                 self._remove(column, values)
         for name in row:
-            if standard(name) in self._replaced:
+            if standard(name) in self._replaced or self._is_carried(name, row):
                 self._remove(name, values)
         placed = []
         for role, name in self._usual.items():
@@ -126,7 +135,20 @@ class NamedColumns:
             placed.append(name)
         if self._source.reader_version > 1:
             _unwrap_requests(values)
-        return NamedRow(row, values, roles, placed)
+        is_text = self._source.reader_version > 3 and not self._in_template.isdisjoint(TOOLS_AND_IMAGES)
+        return NamedRow(row, values, roles, placed, list(filter(self.is_in_template, row)) if is_text else ())
+
+    def _is_carried(self, column: str, row: dict[str, Any]) -> bool:
+        """Whether a column gets no role, whatever its name."""
+        source, name = self._source, standard(column)
+        if not source.detect_columns:
+            is_asked = not self._in_template or (
+                QUESTION in self._in_template and QUESTION not in map(standard, row)
+            )
+            return not (is_asked and name in _ASKED) and not (name == "split" and source.split)
+        if not self._in_template or source.reader_version < 4 or name not in TOOLS_AND_IMAGES:
+            return False
+        return name in IMAGES or not _has_objects(decoded(row[column]))
 
     def is_in_template(self, column: str) -> bool:
         """Whether `prompt_template` needs a column."""
@@ -135,6 +157,13 @@ class NamedColumns:
     def _remove(self, column: str, values: dict[str, Any]) -> None:
         if not self.is_in_template(column):
             values.pop(column, None)
+
+
+def _has_objects(value: Any) -> bool:
+    """Tools and their calls are objects. A list of words under such a name is ordinary data."""
+    return isinstance(value, dict) or (
+        isinstance(value, list) and any(isinstance(decoded(v), dict) for v in value)
+    )
 
 
 def _is_answer_anyway(column: str, row: Mapping[str, Any]) -> bool:
