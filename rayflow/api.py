@@ -81,14 +81,16 @@ def open(folder: str | os.PathLike[str] | Place) -> Run:
 
     Args:
         folder: the run directory, such as "runs/quickstart", or one round's, such as "runs/NAME/round-2".
+            A nightly table stands for the run that trained its model in service.
 
     Raises:
         ArtifactError: not a run directory.
     """
-    from rayflow.pipeline.plans.stored import open_plan
+    from rayflow.pipeline.plans.stored import open_plan, served_run
 
-    open_plan(typed_place(folder))
-    return Run(typed_place(folder))
+    place = served_run(typed_place(folder))
+    open_plan(place)
+    return Run(place)
 
 
 @dataclass(frozen=True)

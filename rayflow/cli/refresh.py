@@ -102,6 +102,17 @@ def table(
     discard: Annotated[
         bool, Flag("--discard", help="Drop the rows and prompts that --version computed.")
     ] = False,
+    delete: Annotated[
+        str | None,
+        typer.Option(metavar="TEXT", help="Erase the rows with this text or id, also from old versions."),
+    ] = None,
+    column: Annotated[
+        str | None,
+        typer.Option(metavar="NAME", help="With --delete: only rows in which this column equals TEXT."),
+    ] = None,
+    yes: Annotated[
+        bool, Flag("--yes", help="Confirm --delete. Without it, the rows are only listed.")
+    ] = False,
     model: Annotated[bool, Flag("--model", help="Print the path of the model in service.")] = False,
     promote_model: Annotated[
         bool, Flag("--promote-model", help="Put the model of --version in service.")
@@ -124,6 +135,7 @@ def table(
         "--promote": promote,
         "--rollback": rollback,
         "--discard": discard,
+        "--delete": delete is not None,
         "--model": model,
         "--promote-model": promote_model,
         "--rollback-model": rollback_model,
@@ -136,7 +148,12 @@ def table(
         raise ConfigError("--no-deploy goes with --promote-model or --rollback-model.")
     if version is not None and action in ("--model", "--deploy"):
         raise ConfigError(f"{action} is for the model in service: remove --version.")
-    from rayflow.refresh import commands
+    if (column or yes) and delete is None:
+        raise ConfigError("--column and --yes go with --delete.")
+    if version is not None and delete is not None:
+        raise ConfigError("--delete erases rows from all versions: remove --version.")
+    from rayflow.refresh import commands, operations
+    from rayflow.refresh.deletion import RowFilter
     from rayflow.refresh.folder import RefreshFolder
     from rayflow.refresh.model.serving import required_pointer
 
@@ -147,6 +164,8 @@ def table(
             commands.show_table(folder, version, console)
         elif action == "--export":
             emit(commands.export_version(folder, version, export, format, console))
+        elif delete is not None:
+            emit(operations.delete_rows(folder, RowFilter(delete, column), yes, console).to_dict())
         elif action == "--model":
             opened = RefreshFolder.open(folder)
             pointer = required_pointer(opened)

@@ -163,6 +163,9 @@ def publish(
         int | None,
         typer.Option(metavar="N", help="The version of a refresh's table. Default: the promoted version."),
     ] = None,
+    model: Annotated[
+        bool, Flag("--model", help="Publish a refresh's model in service instead of its table.")
+    ] = False,
     public: Annotated[bool, Flag("--public", help="Make the repository public.")] = False,
     license: Annotated[
         str | None,
@@ -188,4 +191,4 @@ def publish(
     from rayflow.tools.publish.contents import Wishes
     from rayflow.tools.publish.send import publish
 
-    publish(folder, repo, Wishes(preferences, version, license, base_model), console, public, dry_run)
+    publish(folder, repo, Wishes(preferences, version, license, base_model, model), console, public, dry_run)

@@ -78,7 +78,7 @@ def init(
         str | None,
         typer.Option(
             metavar="DATASET",
-            help="Your own table, in place of sample prompts. Its answers then decide the default reward.",
+            help="Your own table of prompts, answers, preference pairs or rated responses.",
         ),
     ] = None,
     template: Annotated[
@@ -90,18 +90,26 @@ def init(
     answer: Annotated[
         str | None, typer.Option(metavar="COLUMN", help="The table's column of right answers.")
     ] = None,
+    set_: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--set",
+            metavar="KEY=VALUE",
+            help="A setting of the table, such as split=SHEET or split_by=COLUMN.",
+        ),
+    ] = None,
     *,
     context: typer.Context,
 ) -> None:
-    """Create a project: a commented run.yaml and its JSON Schema for editors, with sample prompts or for your table."""
+    """Create a project: run.yaml, night.yaml and a JSON Schema for editors, with sample prompts or for your table."""
     from rayflow.errors import ConfigError
     from rayflow.starts.project import PROJECT, write_project
     from rayflow.starts.table import Table
 
-    if data is None and (template or answer):
-        raise ConfigError("--template and --answer describe a table: name it with --data.")
+    if data is None and (template or answer or set_):
+        raise ConfigError("--template, --answer and --set describe a table: name it with --data.")
     is_open = data is not None and getattr(context.get_parameter_source("reward"), "name", "") == "DEFAULT"
-    table = None if data is None else Table(data, template, answer)
+    table = None if data is None else Table(data, template, answer, tuple(set_ or ()))
     files, told = write_project(folder, None if is_open else reward, table)
     console.print(
         f"[bold]{verbatim(folder.absolute() if folder == Path() else folder)}[/] contains {', '.join(sorted(files))}.",

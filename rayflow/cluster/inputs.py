@@ -52,6 +52,7 @@ class Inputs:
     elsewhere: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     size: int = 0
+    _daily: dict[tuple[Path, str | None], str] = field(default_factory=dict)
 
     def add(self, keys: Keys, source: PromptSource, days: Sequence[str] = (), run_name: str = "") -> str:
         """Copy a source's data if it is local, and return its path on the cluster.
@@ -76,6 +77,8 @@ class Inputs:
             return str(path)
         if not is_daily:
             return self.add_files(path, self._counted(keys, source))
+        if (path, source.split) in self._daily:  # both sides of a split must keep one path
+            return self._daily[path, source.split]
         directory = re.sub(r"[^\w.-]", "_", f"{DAILY}{run_name}-{dotted(keys[:-1])}")
         self._add_day(keys, own, directory, days[0])
         for day in (day for day in days[1:] if _local(_of_day(source, day)).exists()):
@@ -85,7 +88,7 @@ class Inputs:
                 self.warnings.append(
                     f"The data of {day} is not sent, so a skipped {day} stays unread. {error}"
                 )
-        return str(self.store / directory / DATE / path.name)
+        return self._daily.setdefault((path, source.split), str(self.store / directory / DATE / path.name))
 
     def add_files(self, path: Path, files: Sequence[Path]) -> str:
         """Copy a file, or the data files of a directory, under the hash of their content; returns the new path.
@@ -192,11 +195,12 @@ def sources_of(found: Iterable[tuple[Keys, Any]]) -> Iterator[tuple[Keys, Prompt
     for keys, value in found:
         if isinstance(value, PromptSource) and value.mix:
             continue  # its sources come next
+        is_of_study = keys[0] == "rows" and str(keys[-1]).split(".")[-1] == "path"
         if isinstance(value, PromptSource):
             source, keys = value, (*keys, "path")
         elif isinstance(value, BenchmarkOptions):
             source, keys = value.source, (*keys, "path")
-        elif keys[0] == "rows" and isinstance(value, str) and str(keys[-1]).split(".")[-1] == "path":
+        elif isinstance(value, str) and (is_of_study or keys == ("refresh", "initial_data")):
             source = PromptSource(path=value)
         else:
             continue

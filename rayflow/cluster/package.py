@@ -114,7 +114,7 @@ def pack(
     inputs = Inputs(folder, as_place(config.runs_dir) / STORE, shared, MAX_INPUT_BYTES)
     for keys, source in sources_of(found):
         if not (parts and _MADE.fullmatch(source.path)):
-            own_days = days if keys[:2] == ("prompts", "train") else ()
+            own_days = days if keys[0] == "prompts" else ()
             set_setting(settings, keys, inputs.add(keys, source, own_days, config.name))
     inputs.add_templates(found, settings)
     reserved = (*_RESERVED, *([PARTS] if parts else []))

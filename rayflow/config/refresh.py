@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, date, datetime
 from typing import Annotated, Any, Literal
 
-from pydantic import Field, field_validator, model_validator
+from pydantic import Field, ValidationInfo, field_validator, model_validator
 
 from rayflow.config.run import OnCodeChange, RunConfig
 from rayflow.core.compatibility import Earlier
@@ -14,6 +14,10 @@ from rayflow.errors import ConfigError
 from rayflow.redaction import command_holds_secret
 from rayflow.sources.dedup import DedupOptions
 from rayflow.sources.options import PromptSource
+
+INITIAL_DAY = "0001-01-01"
+"""The day under which a table keeps `refresh.initial_data`."""
+_OF_CANDIDATES = ("max_reward_shift", "max_reward_distance", "max_length_drift", "min_distinct", "min_paired")
 
 
 class GateOptions(Options):
@@ -109,6 +113,8 @@ class PromoteOptions(Options):
             model in service.
         deploy_timeout_seconds: the deploy command is terminated and fails after this time.
         stalled_after: the service counts as stalled when this many models in a row were held back.
+        max_held_out: with `{date}` in the held-out data, the number of earlier days' held-out rows on which a model is
+            evaluated, in addition to those of its own day.
     """
 
     min_win_rate: float = Field(default=0.5, ge=0, lt=1)
@@ -121,6 +127,7 @@ class PromoteOptions(Options):
     deploy: str | tuple[str, ...] | None = None
     deploy_timeout_seconds: float = Field(default=1800.0, gt=0, le=10**6)
     stalled_after: Annotated[int, Earlier(absent=7)] = Field(default=7, gt=0)
+    max_held_out: Annotated[int, Earlier(absent=500)] = Field(default=500, ge=0)
 
     @property
     def allows_drift(self) -> bool:
@@ -195,6 +202,8 @@ class RefreshOptions(Options):
             dates.
         continual: the rows and the settings of each night's training. null trains on the entire table, with the `train`
             block as it is written.
+        initial_data: the path of the data that `model` was trained on. It is read like a daily file. Its rows are
+            replayed, and its held-out rows count in every comparison.
     """
 
     missing: Literal["drop", "keep"] = "drop"
@@ -206,6 +215,7 @@ class RefreshOptions(Options):
     promote: Annotated[PromoteOptions | None, Earlier(absent=None)] = None
     catch_up_days: Annotated[int, Earlier(absent=30)] = Field(default=30, ge=0, le=3660)
     continual: Annotated[ContinualOptions | None, Earlier(absent=None)] = ContinualOptions()
+    initial_data: Annotated[str | None, Earlier(absent=None)] = None
 
     @field_validator("promote", "continual", mode="before")
     @classmethod
@@ -222,6 +232,8 @@ class RefreshConfig(RunConfig):
     """A scheduled run whose pairs go into a versioned table. It usually `extends` a run's configuration.
 
     Attributes:
+        model: the first model in service: a Hub id, a model's directory, or the directory of a finished run.
+            `{runs_dir}` in it stands for that setting.
         score: candidates are always scored, because the table stores their rewards.
         on_code_change: what happens to stored results when a reward, loss or other plugin has been edited. A refresh
             runs unattended, so it recomputes them by default.
@@ -234,16 +246,47 @@ class RefreshConfig(RunConfig):
     @property
     def gate(self) -> GateOptions:
         """What a version has to keep."""
+        gate = self.refresh.gate
+        if not self.selects:  # nothing samples or scores, so only the user's own limits apply
+            unchecked = [
+                name for name in _OF_CANDIDATES if getattr(gate, name) == getattr(GateOptions(), name)
+            ]
+            return gate.model_copy(update=dict.fromkeys([*unchecked, "max_rescore_drift", "max_reversed"]))
         pairless = self.pair is not None and self.pair.kind == "none"
-        return self.refresh.gate.model_copy(update={"min_paired": None} if pairless else {})
+        return gate.model_copy(update={"min_paired": None} if pairless else {})
+
+    @property
+    def pools_held_out(self) -> bool:
+        """Whether each day adds held-out rows. A day's snapshot of all data has the earlier ones already."""
+        source = self.prompts.evaluation
+        if self.refresh.promote is None or source is None or "{date}" not in source.name:
+            return False
+        return self.refresh.missing == "keep" or source.name != self.prompts.train.name
+
+    @field_validator("model")
+    @classmethod
+    def _with_runs_dir(cls, model: str, info: ValidationInfo) -> str:
+        return model.replace("{runs_dir}", info.data.get("runs_dir", ""))
+
+    @model_validator(mode="before")
+    @classmethod
+    def _can_compare(cls, data: Any) -> Any:
+        """Before a run's own check, which would advise to remove the held-out prompts."""
+        block = data.get("refresh") if isinstance(data, dict) else None
+        if (
+            isinstance(block, dict)
+            and block.get("promote") not in (None, False)
+            and data.get("reward") is None
+        ):
+            raise ValueError(
+                "refresh.promote compares new responses of two models, which the dataset's ratings and pairs cannot "
+                "score: set reward (a function, a judge, or a model from `rayflow train-reward`), and hold prompts "
+                "out with prompts.evaluation_fraction. To train without a comparison, set refresh.train in its place"
+            )
+        return data
 
     @model_validator(mode="after")
     def _samples_once(self) -> RefreshConfig:
-        if not self.selects:
-            raise ValueError(
-                f"a refresh samples its responses: source '{self.source}' uses the dataset's responses as they are. "
-                "To select among them, set source: given"
-            )
         if self.rounds.num != 1:
             raise ValueError("a refresh has one round: remove rounds")
         return self
@@ -293,6 +336,11 @@ def checked_date(day: str | None) -> str:
 def for_date(config: RefreshConfig, day: str) -> RefreshConfig:
     """The configuration with `{date}` in the prompts' paths replaced by the day."""
     sources = {name: _for_date(each, day) for name, each in config.prompts if isinstance(each, PromptSource)}
+    if day == INITIAL_DAY and config.refresh.initial_data is not None:
+        daily, initial = sources["train"].path, {"path": config.refresh.initial_data}
+        sources |= {
+            name: each.model_copy(update=initial) for name, each in sources.items() if each.path == daily
+        }
     return config.model_copy(update={"prompts": config.prompts.model_copy(update=sources)})
 
 

@@ -24,7 +24,7 @@ from rayflow.refresh.report.page import outcome
 from rayflow.refresh.report.terminal import print_nights
 from rayflow.refresh.retention import is_model_removed
 from rayflow.refresh.table.delta import PreferenceTable
-from rayflow.refresh.table.export import export
+from rayflow.refresh.table.export import export, has_pairs
 from rayflow.storage.paths import Place
 
 
@@ -122,7 +122,7 @@ def export_version(
             "the promoted version.[/]",
             soft_wrap=True,
         )
-    what = "pair" if format == "trl" else "prompt"
+    what = "prompt" if format != "trl" else "pair" if has_pairs(record) else "completion"
     console.print(
         f"Version {record.version}: {words.count(total, what)} -> {verbatim(output)}", soft_wrap=True
     )
@@ -140,7 +140,7 @@ def chosen_version(folder: RefreshFolder, version: int | None) -> int:
 def _state(record: VersionRecord, state: State) -> str:
     told = ["readers get this" if state == "current" else state.replace("_", " ")]
     told += [] if record.restores is None else [f"rollback to {record.restores}"]
-    told += ["after a discard"] if record.operation == "discard" else []
+    told += [f"after a {record.operation}"] if record.operation in ("discard", "deletion") else []
     return ", ".join([*told, *(["data removed"] if record.removed is not None else [])])
 
 

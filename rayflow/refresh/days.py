@@ -5,13 +5,17 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 from datetime import date, timedelta
+from typing import Any
 
 from rayflow.config import PromptSource
-from rayflow.config.refresh import RefreshConfig, for_date
-from rayflow.core.rows import GivenPrompt, Prompt
+from rayflow.config.refresh import INITIAL_DAY, RefreshConfig, for_date
+from rayflow.core.rows import Prompt
 from rayflow.errors import DataError
+from rayflow.pipeline.method import Method
 from rayflow.refresh import history
+from rayflow.refresh.corrections import has_changed, stamp_of, with_first_template
 from rayflow.refresh.folder import RefreshFolder
+from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.files.hub import is_on_hub
 from rayflow.sources.files.locate import data_files, read_rows
 from rayflow.sources.read import datasets_of, read
@@ -29,7 +33,8 @@ class Days:
         skipped: the earlier days that the night catches up on, in order; empty ones too.
         per_day: whether every day has data of its own, which adds to the table.
         warnings: about days whose data stays unread, or has changed since it was read.
-        sizes: by day, the bytes of its own data.
+        stamps: by day, see `stamp_of`.
+        configs: by day, the configuration that it is read with.
         undated_tasks: those of a mix's datasets without `{date}`.
     """
 
@@ -37,11 +42,14 @@ class Days:
     skipped: tuple[str, ...] = ()
     per_day: bool = False
     warnings: tuple[str, ...] = ()
-    sizes: dict[str, int | None] = field(default_factory=dict)
+    stamps: dict[str, dict[str, Any]] = field(default_factory=dict)
+    configs: dict[str, RefreshConfig] = field(default_factory=dict)
     undated_tasks: frozenset[str] = frozenset()
 
 
-def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_up: bool = True) -> Days:
+def days_to_read(
+    config: RefreshConfig, day: str, folder: RefreshFolder, catch_up: bool = True, recompute: bool = False
+) -> Days:
     """What the night of a day reads; `config` still has `{date}` in its paths.
 
     Raises:
@@ -49,35 +57,53 @@ def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_u
     """
     own = for_date(config, day).prompts.train
     _check_arrived(config.prompts.train, own, day)
+    is_as_before = config.refresh.missing == "keep" and not recompute
+    configs = {day: with_first_template(config, folder, day) if is_as_before else config}
+    stamps = {day: stamp_of(configs[day], day)}  # before the rows: a file that grows meanwhile is read again
     if config.refresh.missing != "keep":
-        return Days({day: own})
-    sizes = {day: _size(config, day)}  # before the rows: a file that grows meanwhile is read again
-    sources = {day: found} if (found := _with_rows(own)) else {}
+        return Days({day: own}, stamps=stamps, configs=configs)
+    sources = {day: found} if (found := _with_rows(for_date(configs[day], day).prompts.train)) else {}
     daily = {part.task for part in datasets_of(own) if part not in datasets_of(config.prompts.train)}
     undated = frozenset(part.task for part in datasets_of(own) if part.task and part.task not in daily)
     if own == config.prompts.train or not catch_up:
-        return Days(sources, per_day=own != config.prompts.train, sizes=sizes, undated_tasks=undated)
+        return Days(
+            sources,
+            per_day=own != config.prompts.train,
+            stamps=stamps,
+            configs=configs,
+            undated_tasks=undated,
+        )
     skipped, absent, warnings = [], [], []
     on_hub = any(is_on_hub(part.path) for part in _leaves(own))
     last = max((each for each in folder.finished_days() if each < day), default=day)
     for earlier in _open_days(config, folder, day):
         source = for_date(config, earlier).prompts.train
         new = [part for part in _leaves(source) if part not in _leaves(own)]
-        if not any(_exists(part, on_hub) for part in new):
+        if not any(_exists(part, on_hub or earlier == INITIAL_DAY) for part in new):
+            if earlier == INITIAL_DAY:
+                raise DataError(
+                    f"refresh.initial_data: '{source.path}' does not exist. Correct it, or remove it."
+                )
             absent += [earlier] if earlier > last else []
             continue
-        sizes[earlier] = _size(config, earlier)
+        as_before = with_first_template(config, folder, earlier)
+        stamps[earlier] = stamp_of(as_before, earlier)
         try:
-            found = _checked(_with_rows(source), GivenPrompt if config.source == "given" else Prompt)
+            found = _checked(_with_rows(for_date(as_before, earlier).prompts.train), Method(config).prompts)
         except DataError as error:
             warnings.append(
-                f"{earlier} was skipped, and its data cannot be read; the next refresh retries it. {error}"
+                f"{listed([earlier])} was skipped, and its data cannot be read; the next refresh retries it. {error}"
             )
             continue
         sources |= {earlier: found} if found else {}
+        configs[earlier] = as_before
         skipped.append(earlier)
     if grown := [each for each in (*skipped[::-1], day) if has_changed(config, folder, each)]:
         warnings.append(f"The data of {listed(grown)} has changed since its refresh, and is read again.")
+    if emptied := [each for each in grown if each not in sources and folder.day_ids(each) and not recompute]:
+        warnings.append(
+            f"The data of {listed(emptied)} is now empty. Its rows stay, unless you run --recompute."
+        )
     if absent:
         warnings.append(f"No refresh has run for {listed(absent[::-1])}, and there is no data for it.")
     first = _before(day, config.refresh.catch_up_days)
@@ -86,7 +112,7 @@ def days_to_read(config: RefreshConfig, day: str, folder: RefreshFolder, catch_u
             f"The days after {last} and before {first} were skipped, and refresh.catch_up_days does not reach them. "
             "Raise it, or run each with --date."
         )
-    return Days(sources, tuple(reversed(skipped)), True, tuple(warnings), sizes, undated)
+    return Days(sources, tuple(reversed(skipped)), True, tuple(warnings), stamps, configs, undated)
 
 
 def config_of_day(config: RefreshConfig, day: str) -> RefreshConfig:
@@ -95,39 +121,19 @@ def config_of_day(config: RefreshConfig, day: str) -> RefreshConfig:
     for name in ("validation", "evaluation"):
         if getattr(dated.prompts, name) == getattr(config.prompts, name):
             continue
-        for back in range(config.refresh.catch_up_days + 1):
-            source = getattr(for_date(config, _before(day, back)).prompts, name)
-            if _has_prompts(source):
+        for each in (*(_before(day, back) for back in range(config.refresh.catch_up_days + 1)), INITIAL_DAY):
+            source = getattr(for_date(config, each).prompts, name)
+            if has_prompts(source):
                 held_out[name] = source
                 break
     return dated.model_copy(update={"prompts": dated.prompts.model_copy(update=held_out)})
 
 
-def _has_prompts(source: PromptSource) -> bool:
+def has_prompts(source: PromptSource) -> bool:
+    """Whether its files exist, and have a usable row."""
     if not all(_exists(part, on_hub=False) for part in _leaves(source)) or _with_rows(source) is None:
         return False
     return any(isinstance(row, Prompt) for row in read(source, Prompt))
-
-
-def has_changed(config: RefreshConfig, folder: RefreshFolder, day: str) -> bool:
-    """Whether a finished day's own data has another size now, as a file does that was still being written."""
-    stored = folder.day_size(day)
-    return stored is not None and _size(config, day) not in (None, stored)
-
-
-def _size(config: RefreshConfig, day: str) -> int | None:
-    """None unless days add to the table with data of their own, which is there. Nothing is downloaded."""
-    parts = [part for part in _leaves(for_date(config, day).prompts.train) if not is_on_hub(part.path)]
-    places = [as_place(part.path).expanduser() for part in parts if part not in _leaves(config.prompts.train)]
-    if config.refresh.missing != "keep" or not places or not all(place.exists() for place in places):
-        return None
-    return sum(map(_bytes_in, places))
-
-
-def _bytes_in(place: Place) -> int:
-    if not place.is_dir():
-        return place.stat().st_size
-    return sum(_bytes_in(place / name) for name in names_in(place) if not name.startswith(("_", ".")))
 
 
 def _check_arrived(undated: PromptSource, own: PromptSource, day: str) -> None:
@@ -144,22 +150,26 @@ def _check_arrived(undated: PromptSource, own: PromptSource, day: str) -> None:
 
 def listed(days: list[str] | tuple[str, ...]) -> str:
     """Some days within a sentence."""
+    days = ["refresh.initial_data" if each == INITIAL_DAY else each for each in days]
     return ", ".join(days) if len(days) <= 5 else f"{len(days)} days from {days[0]} to {days[-1]}"
 
 
 def _open_days(config: RefreshConfig, folder: RefreshFolder, day: str) -> list[str]:
-    """The days since the table's first night that are neither done nor discarded, the newest first."""
+    """The days since the table's first night that are not done, and corrected days of any age. The newest is first."""
     nights = {entry.date for entry in history.entries(folder, _RECENT_ENTRIES) if entry.date}
     first = min({day, *nights, *folder.finished_days(), *(name[:10] for name in names_in(folder.attempts))})
     discarded = {each for discard in folder.discarded().values() for each in discard["days"]}
     candidates = (_before(day, back) for back in range(1, config.refresh.catch_up_days + 1))
-    return [
+    initial = [INITIAL_DAY] if config.refresh.initial_data else []
+    days = {
         each
-        for each in candidates
-        if each >= first
-        and each not in discarded
-        and (folder.day(each) is None or has_changed(config, folder, each))
-    ]
+        for each in (*(each for each in candidates if each >= first), *initial)
+        if folder.day(each) is None
+    }
+    earlier = (each for each in (*folder.finished_days(), *initial) if each < day)
+    days |= {each for each in earlier if has_changed(config, folder, each)}
+    dropped = {each for each in days & discarded if each != INITIAL_DAY and folder.day(each) is None}
+    return sorted(days - dropped, reverse=True)
 
 
 def _before(day: str, days: int) -> str:
@@ -182,7 +192,10 @@ def _exists(source: PromptSource, on_hub: bool) -> bool:
 
 def _with_rows(source: PromptSource) -> PromptSource | None:
     """The source; None if it is there and holds no row. Rows that cannot be used are rows, and an error later."""
-    return source if any(map(_has_rows, _leaves(source))) else None
+    if not any(map(_has_rows, _leaves(source))):
+        return None
+    is_outside = (not isinstance(row, Prompt) and row.reason == OTHER_SPLIT for row in read(source, Prompt))
+    return None if source.hash_range is not None and all(is_outside) else source
 
 
 def _has_rows(source: PromptSource) -> bool:

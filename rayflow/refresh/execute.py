@@ -10,22 +10,34 @@ from typing import Any
 
 from rich.console import Console
 
-from rayflow.config.refresh import RefreshConfig
+from rayflow.config.refresh import INITIAL_DAY, RefreshConfig
 from rayflow.core import formatting as words
 from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.data import print_warnings
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan
-from rayflow.refresh.days import config_of_day, days_to_read, has_changed, listed
+from rayflow.refresh.checks import check_source, warnings_of
+from rayflow.refresh.corrections import has_changed
+from rayflow.refresh.days import config_of_day, days_to_read, listed
 from rayflow.refresh.folder import RefreshFolder, VersionRecord
-from rayflow.refresh.model.serving import INITIAL, Pointer
+from rayflow.refresh.model.serving import INITIAL, Pointer, is_new_base
 from rayflow.refresh.report.page import RefreshOutcome, write_report
-from rayflow.refresh.retention import clean
+from rayflow.refresh.retention import clean, is_model_removed
 from rayflow.refresh.table.carry_over import base_of, maker_of
-from rayflow.refresh.table.changes import Attempt, Base, Request, begin, rows_of
+from rayflow.refresh.table.changes import (
+    COLUMNS,
+    PROMPT,
+    Attempt,
+    Base,
+    Request,
+    begin,
+    rows_of,
+    stored_prompts,
+)
 from rayflow.refresh.table.code_revisions import CodeRevisions
 from rayflow.refresh.table.delta import PreferenceTable, new_rows
 from rayflow.refresh.table.gate import AttemptFacts, Findings, Service, examine
+from rayflow.refresh.table.held_out import store_held_out
 from rayflow.refresh.table.recipe import (
     Recipe,
     check_rows,
@@ -46,6 +58,9 @@ from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import delete_probes
 from rayflow.storage.lease import Lease
 from rayflow.storage.paths import Place
+
+_KEEP_RESPONSES = frozenset({"reward", "selection", PROMPT, COLUMNS})
+"""Reasons to compute a row again that leave its responses valid."""
 
 
 @dataclass(frozen=True)
@@ -84,6 +99,7 @@ class Refresh:
 
     Attributes:
         edit: after `run`, a sentence on the user's code if it has changed since the last refresh.
+        warnings: after `run`, those about the settings and the data.
     """
 
     def __init__(
@@ -99,6 +115,7 @@ class Refresh:
         self._recompute = recompute
         self._reuses_samples = retry_failed
         self.edit = ""
+        self.warnings: list[str] = []
         self._undated = config
         self._pointer = pointer
         self.config = config_of_day(config, date).model_copy(
@@ -117,6 +134,7 @@ class Refresh:
             ConfigError: the day cannot be computed again.
             DataError: its data is missing.
         """
+        check_source(self._undated, self.folder)
         last, promote = self.folder.last_day, self.config.refresh.promote
         is_snapshot = (
             self.config.refresh.missing == "drop" and self.config.prompts.train != self._undated.prompts.train
@@ -130,10 +148,11 @@ class Refresh:
         lineage = [] if self._pointer is None else self._pointer.lineage()
         return Request(
             date=self._date,
-            days=days_to_read(self._undated, self._date, self.folder, catch_up=not is_repair),
+            days=days_to_read(self._undated, self._date, self.folder, not is_repair, self._recompute),
             recompute=self._recompute,
             earlier_policies=frozenset(policy_identity(each.digest) for each in lineage[1:]),
             resample=0.0 if promote is None or is_repair else promote.resample,
+            pools_held_out=self._undated.pools_held_out,
         )
 
     def checked_plan(self) -> Plan:
@@ -141,13 +160,20 @@ class Refresh:
         days = self.request.days
         source, promote = next(iter(days.sources.values()), None), self.config.refresh.promote
         # What is checked of `model` is above all whether it can be trained.
-        start = self._undated.model if promote and promote.start_from == "base" else self.config.model
+        is_from_base = self._has_new_base or (promote and promote.start_from == "base")
+        start = self._undated.model if is_from_base else self.config.model
         plan, looked = checked_plan(self.config.model_copy(update={"model": start}), source)
         print_warnings(looked, self._console)
         for warning in days.warnings:
             self._say(warning)
-        if days.skipped:
-            self._console.print(f"Catching up on {listed(days.skipped)}: skipped, held back or rolled back.")
+        self._warn(*warnings_of(self._undated))
+        if skipped := [each for each in days.skipped if each != INITIAL_DAY and not self.folder.day(each)]:
+            self._console.print(f"Catching up on {listed(skipped)}: skipped, held back or rolled back.")
+        if self._has_new_base:
+            self._say(
+                f"The base model is now {start}. Each night trains it on the entire table, until it beats the model "
+                "in service."
+            )
         if self._date not in days.sources:
             self._console.print(f"The data of {self._date} is empty.")
         return plan
@@ -178,10 +204,17 @@ class Refresh:
             self.table.create()
             base = self.base()
             is_paid = any(source.is_endpoint for source in self.config.sample.resolved_sources)
-            self._reuses_samples = not self._recompute and (
-                self._retry_failed or code.was_edited or base.rescores or is_paid
-            )
+            if self.request.pools_held_out:
+                trained = stored_prompts(self.table, base.latest or 0, ())
+                self._warn(*store_held_out(self._undated, self.folder, self.request.days, trained))
             attempt, told = begin(self.folder.attempts, self.request, base, code.settings, self.config)
+            keeps_responses = not _KEEP_RESPONSES.isdisjoint(attempt.counts["todo"])
+            self._reuses_samples = (
+                self.config.selects
+                and not self._recompute
+                and (self._retry_failed or code.was_edited or base.rescores or is_paid or keeps_responses)
+            )
+            self._warn_of_removals(attempt)
             for text in filter(None, (told, sentence(attempt.counts))):
                 self._console.print(text, highlight=False)
             outcome = self._finish(attempt, base, lease)
@@ -191,7 +224,38 @@ class Refresh:
     def done_version(self) -> int | None:
         """The day's version if nothing is to be done for the day; else None."""
         is_open = self._retry_failed or self._recompute or has_changed(self._undated, self.folder, self._date)
-        return None if is_open else self.folder.day(self._date)
+        return None if is_open or self._needs_version else self.folder.day(self._date)
+
+    @cached_property
+    def _has_new_base(self) -> bool:
+        return self._pointer is not None and is_new_base(self._pointer, self._undated.model)
+
+    @cached_property
+    def _needs_version(self) -> bool:
+        """A model has the number of its table version, so a new base model needs a version without a model."""
+        latest, last_day = self.folder.latest, self.folder.last_day if self._has_new_base else None
+        if self._pointer is None or latest is None or last_day is None or self._date < last_day:
+            return False
+        return self._pointer.find(latest) is not None or is_model_removed(self.folder, latest)
+
+    def _warn(self, *warnings: str) -> None:
+        for warning in warnings:
+            self._say(warning)
+        self.warnings += warnings
+
+    def _warn_of_removals(self, attempt: Attempt) -> None:
+        folder = self.folder
+        if self.config.refresh.missing == "keep" and (gone := attempt.counts["gone"]):
+            self._warn(
+                f"This version drops {words.count(gone, 'stored row')}: changed or removed in a file, discarded, or "
+                f"now held out. To erase a row from old versions too: rayflow table {folder.root} --delete TEXT."
+            )
+        unlisted = [day for day in self.request.replaced_days if "size" in folder.day_record(day)]
+        if unlisted and self.config.source != "given":
+            self._warn(
+                f"The table has no list of the rows of {listed(unlisted)}, so rows that were removed from that data "
+                f"stay. To remove a row: rayflow table {folder.root} --delete TEXT."
+            )
 
     def say_later_edits(self) -> None:
         """Say if the user's code has been edited since the day was done."""
@@ -243,7 +307,7 @@ class Refresh:
         """Compute, write, judge, promote: whatever of it has not been done yet."""
         plan = data_plan(self.config, attempt.run, attempt.todo) if attempt.num_todo else None
         written = self.table.written(attempt.name)
-        is_unchanged = attempt.changes_nothing
+        is_unchanged = attempt.changes_nothing and not self._needs_version
         if is_unchanged and not base.head:
             attempt.finish({"version": None, "passed": True})
             return Outcome(True, None, unchanged=True)
@@ -254,7 +318,7 @@ class Refresh:
             written = self.table.head if is_unchanged else self._write(attempt, plan, lease)
         before = self.folder.promoted()
         if is_unchanged and written in before:
-            self._finish_days(attempt, written)
+            attempt.finish_days(self.folder, written)
             attempt.finish({"version": written, "passed": True})
             return Outcome(True, written, unchanged=True)
         failures = failures_in(plan)
@@ -279,18 +343,15 @@ class Refresh:
         )
         attempt.finish({"version": written, "passed": promoted})
         if promoted:
-            self._finish_days(attempt, written)
+            attempt.finish_days(self.folder, written)
         return Outcome(promoted, written, reasons=tuple(record.reasons), report=page, warnings=found.warnings)
-
-    def _finish_days(self, attempt: Attempt, version: int) -> None:
-        """The night's own day last: while it is not done, a second call finishes the others."""
-        for day in attempt.days:
-            self.folder.finish_day(day, version, attempt.sizes.get(day))
 
     def _compute(self, attempt: Attempt, base: Base, plan: Plan) -> None:
         pipeline = Pipeline(plan, make_runner(plan.config), self._console)
         # Only an attempt that is gone on with has failed rows of its own.
-        retry_failed = self._retry_failed and plan.artifacts["sample"].exists
+        retry_failed = (
+            self._retry_failed and plan.artifacts["sample" if self.config.selects else "encode"].exists
+        )
         if self._reuses_samples:
             pipeline.run(only=["prompts"])
             if reused := fill_samples(plan, partial(stored_rows, attempt, base, self.request)):
@@ -301,7 +362,7 @@ class Refresh:
     def _has_recovered_nothing(self, attempt: Attempt, plan: Plan) -> bool:
         """Whether a retry of a day that is done would write the same rows as a new version, to be trained on again."""
         head = self.table.head
-        if self.folder.day(self._date) != head or plan.artifacts["pair"].manifest().num_rows:
+        if self.folder.day(self._date) != head or plan.artifacts[plan.steps[-1][-1].name].manifest().num_rows:
             return False
         return not attempt.counts["restored"] and attempt.counts["carried"] == self.table.num_rows(head)
 
@@ -339,6 +400,7 @@ class Refresh:
             reward=attempt.settings["reward"],
             has_earlier_policies=bool(attempt.earlier_policies()),
             is_continual=self.config.refresh.continual is not None,
+            has_local_policy=self.config.source == "sampled" and not self.config.sample.resolved_sources,
             rescore=partial(
                 rescored_changes, self.config, self.table, attempt=attempt.folder, console=self._console
             ),

@@ -10,7 +10,9 @@
       history/00000012.json      a night or an operator action (see `history`)
       serving.json               the model in service (see `serving`); deploy.json: whether it is deployed
       models/00000003.json       the verdict on the model that was trained on that version
-      days/2026-11-20.json       exists once that day is done; says which version it has
+      days/2026-11-20.json       exists once that day is done; says which version it has; .prompts lists its rows
+      held-out/                  each day's held-out rows, and the pool that each model was evaluated on
+      deleted.txt                the hashes of deleted prompts, which no file brings back
       lease/00000007.json        who works here (see `lease`)
       attempts/2026-11-20-1/     one try at a date: config.yaml, plan.json, todo.jsonl, run/, done.json, report.html
       trained/version-3/         the run that trained on that version, where `train` is asked for
@@ -28,6 +30,7 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal
 
+from rayflow.config.refresh import INITIAL_DAY
 from rayflow.errors import ArtifactError
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import PROBE, probe
@@ -59,7 +62,7 @@ class VersionRecord:
         passed: whether every check passed.
         settings: what each part of the recipe was made of, by its name; empty in records of older versions.
         removed: Unix time at which retention removed its data; None while it is readable.
-        operation: "rollback" or "discard" if an operator made it; None if a refresh did.
+        operation: "rollback", "discard" or "deletion" if an operator made it; None if a refresh did.
         restores: of a rollback, the version whose rows it has.
     """
 
@@ -100,6 +103,7 @@ class RefreshFolder:
         self.discards = self.root / "discarded"
         self.models = self.root / "models"
         self.trained = self.root / "trained"
+        self.held_out = self.root / "held-out"
         self._promotions: dict[int, dict[str, Any]] = {}  # a promotion's file never changes
 
     @classmethod
@@ -158,6 +162,17 @@ class RefreshFolder:
     def groups(self, version: int, selection: str = "") -> Place:
         """Where a version is written for its training; `selection` names a part of its rows."""
         return self.root / "exports" / f"groups-{version}-{selection}".rstrip("-")
+
+    def pool(self, version: int) -> Place:
+        """The directory of the held-out rows that a version's model is evaluated on."""
+        return self.held_out / f"version-{version}"
+
+    def deleted_keys(self) -> list[str]:
+        """See `held_out.text_key`."""
+        return _read_lines(self.root / "deleted.txt") or []
+
+    def add_deleted(self, keys: Iterable[str]) -> None:
+        _write_lines(self.root / "deleted.txt", {*self.deleted_keys(), *keys})
 
     @staticmethod
     def is_one(path: Place) -> bool:
@@ -247,8 +262,7 @@ class RefreshFolder:
         """Note that a version's prompts are not to be computed again, unless later data brings them."""
         self.discards.mkdir(exist_ok=True)
         path = _numbered(self.discards, version)
-        with replacing(path.with_suffix(".prompts")) as pending:
-            pending.write_text("".join(f"{each}\n" for each in sorted(ids)), encoding="utf-8")
+        _write_lines(path.with_suffix(".prompts"), ids)
         write_json(path, {"version": version, "discarded": time.time(), "head": head, "days": sorted(days)})
 
     @property
@@ -264,34 +278,36 @@ class RefreshFolder:
 
     def day(self, date: str) -> int | None:
         """The version that a day has; None while it is not done, or that version is rolled back or discarded."""
-        version = self._stored_day(date)
+        version = self.day_record(date).get("version")
         is_undone = version is not None and self.state_of(version) in ("rolled_back", "discarded")
         return None if is_undone else version
 
-    def _stored_day(self, date: str) -> int | None:
+    def day_record(self, date: str) -> dict[str, Any]:
+        """See `finish_day`; empty before that."""
         path = self.days / f"{date}.json"
-        return int(read_json(path)["version"]) if path.exists() else None
+        return read_json(path) if path.is_file() else {}
 
-    def finish_day(self, date: str, version: int, size: int | None = None) -> None:
-        """Nothing is left to do for a day. A day that was done gets a later version by a retry of failed prompts.
+    def finish_day(self, date: str, version: int, stamp: dict[str, Any], ids: Iterable[str] | None) -> None:
+        """Nothing is left to do for a day. A day that was done gets a later version by a retry or a correction.
 
-        `size` is that of the day's data in bytes, before it was read.
+        `stamp` is that of the day's files before they were read (see `stamp_of`), and `ids` are their rows.
         """
-        path = self.days / f"{date}.json"
-        data = {"version": version, "finished": time.time()} | ({} if size is None else {"size": size})
-        if (before := self._stored_day(date)) is None:
-            create_json(path, data)
-        elif before < version or (before == version and size not in (None, self.day_size(date))):
-            write_json(path, data)
+        before = self.day_record(date)
+        if before.get("version", version) > version:
+            return
+        if ids is not None:
+            _write_lines(self.days / f"{date}.prompts", ids)
+        first = before.get("first_version", before.get("version", version))
+        data = {"version": version, "first_version": first, "finished": time.time(), **stamp}
+        write_json(self.days / f"{date}.json", data)
 
-    def day_size(self, date: str) -> int | None:
-        """See `finish_day`; None where it was not stored."""
-        path = self.days / f"{date}.json"
-        return read_json(path).get("size") if path.exists() else None
+    def day_ids(self, date: str) -> list[str] | None:
+        """See `finish_day`; None where they were not stored."""
+        return _read_lines(self.days / f"{date}.prompts")
 
     def finished_days(self) -> list[str]:
         """The days that have been done, ISO, in order."""
-        return sorted(name[:-5] for name in names_in(self.days) if name.endswith(".json"))
+        return sorted({name[:-5] for name in names_in(self.days) if name.endswith(".json")} - {INITIAL_DAY})
 
     @property
     def last_day(self) -> str | None:
@@ -305,3 +321,12 @@ def _numbers(folder: Place) -> list[int]:
 
 def _numbered(folder: Place, number: int) -> Place:
     return folder / f"{number:08d}.json"
+
+
+def _read_lines(path: Place) -> list[str] | None:
+    return path.read_text(encoding="utf-8").split() if path.is_file() else None
+
+
+def _write_lines(path: Place, lines: Iterable[str]) -> None:
+    with replacing(path) as pending:
+        pending.write_text("".join(f"{each}\n" for each in sorted(lines)), encoding="utf-8")

@@ -25,7 +25,9 @@ from rayflow.storage.versions import Format
 FORMAT = Format("a table's history", 1)
 _Z = 1.96
 
-Action = Literal["refresh", "promote", "rollback", "discard", "promote_model", "rollback_model", "deploy"]
+Action = Literal[
+    "refresh", "promote", "rollback", "discard", "delete", "promote_model", "rollback_model", "deploy"
+]
 Status = Literal[
     "running", "promoted", "held_back", "unchanged", "busy", "failed", "stopped", "killed", "done", "dry_run"
 ]
@@ -96,6 +98,7 @@ class TrainingResult:
         learning_rate: of the kept model, or else the lowest one that was tried.
         drift: at that rate, before the update was scaled down.
         failed: the rules and limits for which the gate held the model back.
+        base: the configuration's `model` on that night.
     """
 
     num_rows: int
@@ -107,6 +110,7 @@ class TrainingResult:
     stay_close: float = 0.0
     drift: float | None = None
     failed: list[str] = field(default_factory=list)
+    base: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

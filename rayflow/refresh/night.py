@@ -38,10 +38,12 @@ from rayflow.refresh.model.serving import (
     store_pointer,
     successor,
 )
+from rayflow.refresh.model.start import with_trained_model
 from rayflow.refresh.model.training import Training
 from rayflow.refresh.report.text import health_text
-from rayflow.refresh.retention import clean_models, is_model_removed
+from rayflow.refresh.retention import clean_models, is_model_removed, is_run_gone
 from rayflow.refresh.stored_defaults import with_stored_defaults
+from rayflow.refresh.table.held_out import with_held_out_pool
 from rayflow.runtime.signals import exit_code, stoppable
 from rayflow.storage.lease import Lease
 
@@ -123,6 +125,7 @@ class Night:
         folder = self._folder
         if begun := folder.last_config:
             self._config = with_stored_defaults(self._config, begun, self._console)
+        self._config = with_trained_model(self._config, self._warn)
         config, promote = self._config, self._config.refresh.promote
         self._console.print(f"[bold]{config.name}, {self._date}[/]  {words.verbatim(config.root)}")
         folder.check()
@@ -173,7 +176,7 @@ class Night:
             ask_cluster(self._config.compute)
             self._recorder.update(warnings=refresh.request.days.warnings)
             done = refresh.run()
-            self._add_warnings(*filter(None, [refresh.edit]), *done.warnings)
+            self._add_warnings(*filter(None, [refresh.edit]), *refresh.warnings, *done.warnings)
         self._tell_of_table(done)
         if done.version is None:
             return None
@@ -210,8 +213,8 @@ class Night:
 
     def _train(self, version: int) -> None:
         """Without `refresh.promote` nothing acts on the result, but a worse model is reported."""
-        if is_model_removed(self._folder, version):
-            self._say(f"Retention has removed the model of version {version}.")
+        if is_run_gone(self._folder, version):
+            self._say(f"Retention has removed the model of version {version}, or its rows were deleted.")
             return
         training = Training(self._config_of(version), self._folder, version)
         if self._has_no_rows(training):
@@ -231,7 +234,8 @@ class Night:
 
     def _config_of(self, version: int) -> RefreshConfig:
         """By the version's own day, so that a later night resumes its training with the same held-out prompts."""
-        return config_of_day(self._config, self._folder.record(version).date or self._date)
+        config = config_of_day(self._config, self._folder.record(version).date or self._date)
+        return with_held_out_pool(config, self._folder, version) if self._config.pools_held_out else config
 
     def _has_no_rows(self, training: Training) -> bool:
         if is_empty := training.plan.rows.ids == frozenset():
@@ -317,7 +321,10 @@ class Night:
             )
             self._list(result.reasons)
             return
-        pointer = put_in_service(folder, pointer, successor(folder, pointer, version, result.path), "gate")
+        base = result.training.base if result.training else None
+        pointer = put_in_service(
+            folder, pointer, successor(folder, pointer, version, result.path, base), "gate"
+        )
         self._recorder.update(model=result, **in_service(folder))
         self._console.print(
             f"[green]Promoted[/] model {version}: {words.verbatim(pointer.model)}", soft_wrap=True

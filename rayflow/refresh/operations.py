@@ -1,4 +1,4 @@
-"""What an operator does to a table and its model: promote by hand, roll back, discard, deploy.
+"""What an operator does to a table and its model: promote by hand, roll back, discard, delete, deploy.
 
 Each function takes the table's directory and returns its entry in the history, whose `reasons` say what was done.
 """
@@ -22,6 +22,7 @@ from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.resolve import check_model_folder
 from rayflow.refresh import history
 from rayflow.refresh.announce import announce
+from rayflow.refresh.deletion import Matches, RowFilter, erase_copies, find_rows
 from rayflow.refresh.folder import RefreshFolder, VersionRecord
 from rayflow.refresh.history import Entry, TableResult
 from rayflow.refresh.model.deploy import DeployError, deploy, read_deployment
@@ -35,7 +36,7 @@ from rayflow.refresh.model.serving import (
     store_pointer,
     successor,
 )
-from rayflow.refresh.retention import is_model_removed
+from rayflow.refresh.retention import is_model_removed, trained_versions
 from rayflow.refresh.table.changes import Attempt, rows_of
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.measure import COLUMNS, measure
@@ -44,6 +45,7 @@ from rayflow.storage.paths import Place, as_place
 
 Location = str | os.PathLike[str] | Place
 _QUIET = Console(quiet=True)
+_NUM_LISTED = 20
 
 
 def promote_version(path: Location, version: int | None, console: Console = _QUIET) -> Entry:
@@ -71,8 +73,7 @@ def promote_version(path: Location, version: int | None, console: Console = _QUI
         _check_readable(folder, record, "promoted", "Promote a later version, or run the refresh again.")
         lease.check()
         folder.promote(version, by="hand", restores=record.restores)
-        for day in _days_of(folder, record):
-            folder.finish_day(day, version, Attempt(folder.attempts / record.attempt).sizes.get(day))
+        Attempt(folder.attempts / record.attempt).finish_days(folder, version)
     return _done(folder, entry, console, f"Promoted version {version} manually.", table=_current(folder))
 
 
@@ -121,8 +122,9 @@ def discard_version(path: Location, version: int | None, console: Console = _QUI
             )
         if lineage[:1] == [version]:
             raise ConfigError(
-                f"Version {version} is the first that was promoted, so there is none to return to. Recompute "
-                f"its rows: rayflow refresh CONFIG --date {record.date} --recompute."
+                f"Version {version} is the first that was promoted, so there is none to return to. Correct "
+                f"the data of {record.date}, and run: rayflow refresh CONFIG --date {record.date} --recompute. "
+                "To erase single rows, use --delete."
             )
         attempt = table.attempt_of(version) or record.attempt
         ids = set(Attempt(folder.attempts / attempt).pending())
@@ -148,6 +150,78 @@ def discard_version(path: Location, version: int | None, console: Console = _QUI
     return _done(folder, entry, console, dropped, *told, *_model_advice(folder), table=_current(folder))
 
 
+def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool, console: Console = _QUIET) -> Entry:
+    """Erase rows from the table, its old versions and all working files. Without `is_confirmed`, only list them.
+
+    Raises:
+        BusyError: a refresh or its training is under way.
+        ConfigError: no row matches, or the deletion is not confirmed.
+    """
+    folder, entry = RefreshFolder.open(as_place(path)), Entry(action="delete")
+    if not wanted.text.strip():
+        raise ConfigError("--delete needs a text that the rows contain, or a row's id.")
+    (folder.lease / "training").mkdir(parents=True, exist_ok=True)
+    training = Lease(folder.lease / "training", RefreshOptions().lease_seconds)
+    with _table_lease(folder, "a deletion", console) as lease, training.held("a deletion", console.print):
+        found = find_rows(folder, wanted)
+        if not found.prompts:
+            raise ConfigError(f"No row of {folder.root} matches, so nothing was deleted.")
+        prompts = words.count(len(found.prompts), "prompt")
+        if not is_confirmed:
+            for text in list(found.prompts.values())[:_NUM_LISTED]:
+                console.print(f"  {text[-200:]!r}", markup=False, highlight=False, soft_wrap=True)
+            raise ConfigError(f"Found {prompts}. Nothing was deleted: add --yes to erase them for good.")
+        folder.add_deleted(found.prompts)
+        _write_without(folder, found.ids, lease)
+        lost = erase_copies(folder, found)
+    told = [f"Deleted {prompts}. Later refreshes skip them, also if a file still has them."]
+    if lost:
+        told.append(f"These versions held them, and can no longer be read or restored: {_numbers(lost)}.")
+    return _done(folder, entry, console, *told, _learners(folder, found), table=_current(folder))
+
+
+def _write_without(folder: RefreshFolder, ids: set[str], lease: Lease) -> None:
+    """A new version with the promoted rows, except these. The next refresh recomputes held-back rows."""
+    table, latest, records = PreferenceTable(folder.table), folder.latest, folder.records()
+    lease.check()
+    new = table.replace(
+        _ids(table, latest or 0) - ids, (), f"deletion-{secrets.token_hex(4)}", source=latest or 0
+    )
+    if not records:
+        return
+    measures = {"whole": measure(table.batches(new, COLUMNS)).to_dict()}
+    source = records[-1] if latest is None else folder.record(latest)
+    record = replace(
+        source, version=new, measures=measures, operation="deletion", restores=None, removed=None
+    )
+    if latest is None:
+        folder.write_record(replace(record, passed=False))
+    else:
+        _promote_new(folder, record, lease)
+
+
+def _learners(folder: RefreshFolder, found: Matches) -> str:
+    """A model continues an earlier one, or trains on its rows again. So all later models count."""
+    first = found.first_trained
+    models = [each for each in (0, *trained_versions(folder)) if first is not None and each >= first]
+    if not models:
+        return "No model has learned from them."
+    served = history.in_service(folder)["model_version_in_service"]
+    text = (
+        f"These models have learned from them, or may have: {_numbers(models)}. Their weights are unchanged."
+    )
+    if served in models:
+        start = (
+            "model set to a model that never saw them" if first == 0 else "refresh.promote.start_from: base"
+        )
+        text += f" Model {served} is in service. To replace it, refresh once with {start}, and use --promote-model."
+    return text
+
+
+def _numbers(versions: list[int]) -> str:
+    return ", ".join(map(str, versions))
+
+
 def promote_model(
     path: Location, version: int | None, console: Console = _QUIET, deploys: bool = True
 ) -> Entry:
@@ -168,7 +242,8 @@ def promote_model(
             raise ArtifactError(f"{folder.root} has no evaluated model {version}. Models: {known}.")
         _check_kept(folder, version)
         if model is None and record is not None:
-            model = successor(folder, change.pointer, version, record.result.path)
+            base = record.result.training.base if record.result.training else None
+            model = successor(folder, change.pointer, version, record.result.path, base)
         change.model = model
     return change.entry
 

@@ -14,7 +14,7 @@ from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.model.deploy import read_deployment
 from rayflow.refresh.model.serving import Pointer, read_pointer
 from rayflow.refresh.table import rescore
-from rayflow.refresh.table.changes import FILES, PENDING, TODO
+from rayflow.refresh.table.changes import DAYS, FILES, PENDING, TODO
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.report.data_set import CARD
 from rayflow.storage.files import write_json
@@ -24,6 +24,8 @@ DAY = 86400.0
 PROMOTED_MODELS = 5
 """Kept where `retention.models` does not say."""
 _REMOVED = "removed.json"
+ERASED = "erased.json"
+"""Marks a training run of which a deletion of rows has left only the model."""
 _STAYING = (_REMOVED, "report.html", "summary.json")
 
 
@@ -88,7 +90,9 @@ def _remove_runs(folder: RefreshFolder, keep: int, newest: str | None) -> None:
         delete(old / rescore.DIRECTORY)
         if (old / "done.json").exists():
             for name in FILES:
-                if (name, old.name) != (TODO, newest) and not (name == PENDING and old.name in unpromoted):
+                if (name, old.name) != (TODO, newest) and not (
+                    name in (PENDING, DAYS) and old.name in unpromoted
+                ):
                     (old / name).unlink(missing_ok=True)
 
 
@@ -103,9 +107,20 @@ def training_run(folder: RefreshFolder, version: int) -> Place:
     return folder.trained / f"version-{version}"
 
 
+def trained_versions(folder: RefreshFolder) -> list[int]:
+    """The versions that have a training run, in order."""
+    names = (name.removeprefix("version-") for name in names_in(folder.trained))
+    return sorted(int(name) for name in names if name.isdigit())
+
+
 def is_model_removed(folder: RefreshFolder, version: int) -> bool:
     """Whether retention has removed the model of a version, or has begun to."""
     return (training_run(folder, version) / _REMOVED).exists()
+
+
+def is_run_gone(folder: RefreshFolder, version: int) -> bool:
+    """Whether retention or a deletion has removed the stages of a version's training."""
+    return is_model_removed(folder, version) or (training_run(folder, version) / ERASED).exists()
 
 
 def clean_models(folder: RefreshFolder, config: RefreshConfig) -> list[int]:
@@ -117,8 +132,7 @@ def clean_models(folder: RefreshFolder, config: RefreshConfig) -> list[int]:
     promotes, number = config.refresh.promote is not None, config.refresh.retention.models
     if number is None and not promotes:
         return []
-    names = (name.removeprefix("version-") for name in names_in(folder.trained))
-    versions, pointer = sorted(int(name) for name in names if name.isdigit()), read_pointer(folder)
+    versions, pointer = trained_versions(folder), read_pointer(folder)
     served = [] if pointer is None else sorted(each.version for each in pointer.served)
     keep = {*versions[-1:], *(served if promotes else versions)[-(number or PROMOTED_MODELS) :]}
     if pointer is not None:
@@ -144,6 +158,7 @@ def clean_models(folder: RefreshFolder, config: RefreshConfig) -> list[int]:
         for name in doomed:
             delete(run / name) if (run / name).is_dir() else (run / name).unlink(missing_ok=True)
         remove_groups(folder, version)
+        delete(folder.pool(version))
         removed.append(version)
     return removed
 

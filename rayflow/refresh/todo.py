@@ -1,6 +1,6 @@
 """The prompts that a refresh must compute, as a file that its run reads back exactly as they were.
 
-Row in: what `line` wrote. Row out: `Example` without responses.
+Row in: what `line` wrote. Row out: `Example`, with responses only where the dataset gave them.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import numpy as np
 from rayflow.core.ids import prompt_id
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Example, Prompt
+from rayflow.refresh.table.examples import with_stored_responses
 from rayflow.sources.metadata import NO_METADATA
 from rayflow.storage.paths import Place
 
@@ -56,7 +57,7 @@ class Todo:
     def example(self, row: dict[str, Any]) -> Example:
         """The prompt (see `sources.base.Layout`)."""
         messages = tuple(row["messages"])
-        return Example(
+        row_alone = Example(
             prompt_id=prompt_id(row["prompt"], messages),
             prompt=row["prompt"],
             messages=messages,
@@ -66,3 +67,4 @@ class Todo:
             pairs=(),
             rewards=np.empty(0),
         )
+        return with_stored_responses(row_alone)

@@ -15,11 +15,12 @@ from rayflow.config.reference.json_schema import json_schema_text
 from rayflow.config.yaml_reader import parse_yaml
 from rayflow.errors import ConfigError
 from rayflow.runtime.native_libs import is_installed
+from rayflow.starts.night import night_values
 from rayflow.starts.table import Fit, Table, fitted
 from rayflow.storage.bundled import provided
 from rayflow.storage.files import writing
 
-PROJECT = "run.yaml"
+PROJECT, NIGHT = "run.yaml", "night.yaml"
 SCHEMA = "rayflow.schema.json"
 _TRAIN, _EVALUATION = "prompts.jsonl", "evaluation.jsonl"
 _TEMPLATES = Path(__file__).with_name("templates")
@@ -77,7 +78,7 @@ def write_project(
     reward = reward and _ALIASES.get(reward, reward)
     fit = None if table is None else fitted(table, reward, folder)
     has_gpu = is_installed("vllm")  # the build for GPUs
-    if reward in _SHIPPED:
+    if reward in _SHIPPED and not (fit and fit.feedback):
         files = _shipped(_SHIPPED[reward], name)
         if has_gpu:
             files[PROJECT] = _on_one_gpu(files[PROJECT])
@@ -85,13 +86,15 @@ def write_project(
             prompts = {"train": fit.source, "evaluation_fraction": fit.evaluation_fraction}
             files[PROJECT] = settings_yaml(parse_yaml(files[PROJECT]) | {"prompts": prompts})
     else:
-        files = _from_templates(reward or "exact", name, fit, has_gpu)
+        files = _from_templates(reward or (None if fit and fit.feedback else "exact"), name, fit, has_gpu)
     if fit is not None:
         files = {name: text for name, text in files.items() if name not in (_TRAIN, _EVALUATION)}
     files[PROJECT] = _HEADING + ("" if table else _ABOUT_SAMPLES) + "\n" + files[PROJECT]
     there = [name for name in files if (folder / name).exists()]
     if there:
         raise ConfigError(f"{folder / there[0]} already exists. Name another directory, or move the file.")
+    if not (folder / NIGHT).exists():
+        files[NIGHT] = _rendered(NIGHT, **night_values(parse_yaml(files[PROJECT])))
     files[SCHEMA] = json_schema_text()  # generated, so an earlier one is replaced
     with writing(folder):
         folder.mkdir(parents=True, exist_ok=True)
@@ -139,9 +142,9 @@ def _shipped(config: str, name: str) -> dict[str, str]:
     return {target: _bundled(source) for source, target in targets.items()} | {PROJECT: text}
 
 
-def _from_templates(reward: str, name: str, fit: Fit | None, has_gpu: bool) -> dict[str, str]:
+def _from_templates(reward: str | None, name: str, fit: Fit | None, has_gpu: bool) -> dict[str, str]:
     files = _shipped("sentiment.yaml", name)  # its prompts suit any reward that reads no column
-    rows = _TEMPLATES / f"{_PROMPTS_OF.get(reward, reward)}.jsonl"
+    rows = _TEMPLATES / f"{_PROMPTS_OF.get(reward or '', reward)}.jsonl"
     if rows.exists():
         lines = rows.read_text(encoding="utf-8").splitlines(keepends=True)
         files |= {_TRAIN: "".join(lines[:-2]), _EVALUATION: "".join(lines[-2:])}
@@ -151,12 +154,11 @@ def _from_templates(reward: str, name: str, fit: Fit | None, has_gpu: bool) -> d
     loss = _RAFT if reward in _VERIFIERS else _DPO if reward in _WITH_WRONG else _RSO
     if fit is not None and fit.max_tokens:
         max_tokens = min(fit.max_tokens, _MOST_TOKENS)
-    environment = Environment(undefined=StrictUndefined, trim_blocks=True, keep_trailing_newline=True)  # noqa: S701
-    environment.filters["yaml"] = _yaml
-    text = environment.from_string(_template(f"{PROJECT}.j2")).render(
+    text = _rendered(
+        PROJECT,
         name=name,
         fit=fit,
-        reward=_template(f"{reward}.yaml"),
+        reward=reward and _reward_block(reward),
         loss=loss,
         num_candidates=64 if loss == _RSO else 16,
         batch_size=2 if loss == _RSO else 4,
@@ -164,6 +166,18 @@ def _from_templates(reward: str, name: str, fit: Fit | None, has_gpu: bool) -> d
         pools=_GPU_POOLS if has_gpu else {"train": {"num_workers": 1}},
     )
     return files | {PROJECT: text}
+
+
+def _reward_block(reward: str) -> str:
+    if reward not in _SHIPPED:
+        return _template(f"{reward}.yaml")
+    return settings_yaml({"reward": parse_yaml(_bundled(f"jobs/configs/{_SHIPPED[reward]}"))["reward"]})
+
+
+def _rendered(file: str, **values: Any) -> str:
+    environment = Environment(undefined=StrictUndefined, trim_blocks=True, keep_trailing_newline=True)  # noqa: S701
+    environment.filters["yaml"] = _yaml
+    return environment.from_string(_template(f"{file}.j2")).render(**values)
 
 
 def _bundled(path: str) -> str:

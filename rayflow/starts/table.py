@@ -11,12 +11,16 @@ from typing import Any
 
 from rayflow.config import PromptSource
 from rayflow.config.load import load_options
+from rayflow.core.formatting import count
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import ConfigError, DataError
-from rayflow.sources.columns.names import is_empty, standard
+from rayflow.sources.columns.names import KNOWN, LOGGED_RESPONSES, standard
 from rayflow.sources.files.locate import read_rows
-from rayflow.sources.prompt_template import template_fields
+from rayflow.sources.logs.ratings import reward_column
+from rayflow.sources.prompt_template import template_fields, written_target
 from rayflow.sources.read import read
+from rayflow.starts.feedback import Feedback, feedback_of
+from rayflow.starts.held_out import evaluation_fraction
 from rayflow.starts.task import Answers, task_of
 
 _FIRST_ROWS = 1000
@@ -24,7 +28,10 @@ _FIRST_ROWS = 1000
 _SUPERVISED = ("exact", "chrf", "json_fields")
 """A rewarded response would equal the gold answer, so sampling could only lose rows."""
 _WITH_ANSWERS = (*_SUPERVISED, "math", "choice")
-_FEWEST_HELD_OUT, _MOST_HELD_OUT = 30, 500
+_NO_REWARD = (
+    "Only a reward can tell whether the trained model is better. Without one, no night promotes a model. "
+    "To add one: --reward function, judge or classifier."
+)
 
 
 @dataclass(frozen=True)
@@ -35,11 +42,13 @@ class Table:
         path: a file, a directory, a URL or a Hub id.
         template: `prompt_template`; None where the table has prompts of its own.
         answer: the column of the right answers.
+        settings: further settings of `prompts.train`, such as "split=Tickets".
     """
 
     path: str
     template: str | None = None
     answer: str | None = None
+    settings: tuple[str, ...] = ()
 
 
 @dataclass
@@ -51,6 +60,7 @@ class Fit:
         reward: None keeps the start's own.
         max_tokens: set where the run trains on the answers.
         suggested_template: for a table in which no prompt was found.
+        feedback: None unless the table has pairs or ratings.
         told: lines for the user.
     """
 
@@ -58,15 +68,11 @@ class Fit:
     num_rows: int = 0
     reward: dict[str, Any] | None = None
     max_tokens: int | None = None
-    has_labels: bool = False
+    num_labels: int = 0
+    evaluation_fraction: float = 0.2
+    feedback: Feedback | None = None
     suggested_template: str | None = None
     told: list[str] = field(default_factory=list)
-
-    @property
-    def evaluation_fraction(self) -> float:
-        """A tenth of the rows, within bounds on their number; at most a fifth."""
-        rows = min(max(self.num_rows / 10, _FEWEST_HELD_OUT), _MOST_HELD_OUT)
-        return min(0.2, float(f"{rows / self.num_rows:.2g}"))
 
     @property
     def is_free_text(self) -> bool:
@@ -78,7 +84,7 @@ class Fit:
         """Highest for labels. Other answers copy from the prompt, which a model unlearns when it memorizes them."""
         if self.is_free_text:
             return "5.0e-5"
-        return "2.0e-4" if self.has_labels else "1.0e-4"
+        return "2.0e-4" if self.num_labels else "1.0e-4"
 
     @property
     def num_epochs(self) -> int:
@@ -99,23 +105,38 @@ def fitted(table: Table, reward: str | None, folder: Path) -> Fit:
         fit.source["prompt_template"] = table.template.replace("\\n", "\n")
         if "\\n" in table.template:
             fit.told.append("Each \\n in the template became a line break.")
-    source = _checked(fit.source)
-    columns = list(
-        dict.fromkeys(name for row in islice(read_rows(source), _FIRST_ROWS) for name in row.values)
-    )
+    source = load_options(fit.source, list(table.settings), PromptSource, "--data, --template and --set")
+    fit.source |= source.model_dump(mode="json", include=source.model_fields_set)
+    try:
+        first = [row.values for row in islice(read_rows(source), _FIRST_ROWS)]
+    except DataError as error:
+        raise DataError(
+            f"{error} Add --set split=NAME." if "set 'split'" in str(error) else str(error)
+        ) from None
+    columns = list(dict.fromkeys(name for row in first for name in row))
     column = None if table.answer is None else _answer_column(table, columns, reward)
     answers = Answers()
     for row in read_rows(source):
         fit.num_rows += 1
-        if column is not None and not is_empty(row.values.get(column)):
+        if column is not None and written_target(row.values.get(column)).strip():
             answers.add(row.values[column])
     if column is not None:
         if not answers.total:
             raise DataError(f"--answer: the column '{column}' of {table.path} is empty.")
         _fit_answers(fit, column, answers, reward)
+        _fit_other_columns(fit, table, first)
+        if standard(column) in LOGGED_RESPONSES and (rating := reward_column(dict.fromkeys(columns))):
+            fit.told.append(
+                f"Warning: every answer is trained, whatever its '{rating}'. For a log, omit --answer."
+            )
+    elif reward not in _WITH_ANSWERS and (feedback := feedback_of(source)):
+        fit.feedback = feedback
+        fit.told += [feedback.told, *([] if reward else [_NO_REWARD])]
     elif reward in (None, *_WITH_ANSWERS):
         fit.told.append("Set reward.column, unless the right answers are in a column such as `answer`.")
     _check_prompts(fit, table, [name for name in columns if name != column])
+    if fit.suggested_template is None:
+        fit.evaluation_fraction = evaluation_fraction(_checked(fit.source), fit.num_rows, fit.num_labels)
     if os.path.exists(table.path):
         fit.source["path"] = os.path.relpath(table.path, folder)
     return fit
@@ -123,7 +144,14 @@ def fitted(table: Table, reward: str | None, folder: Path) -> Fit:
 
 def _fit_answers(fit: Fit, column: str, answers: Answers, reward: str | None) -> None:
     task, is_list_in_text = task_of(answers), answers.are_mostly("list in text")
-    fit.source["target_column"] = f"{column}.0" if is_list_in_text else column
+    is_json = (reward or task.reward["kind"]) == "json_fields"
+    fit.source["target_column"] = f"{column}.0" if is_list_in_text and not is_json else column
+    fit.source |= {"require_target": True, **({"target_list": "all"} if is_json else {})}
+    if num_empty := fit.num_rows - answers.total:
+        fit.told.append(
+            f"Skipped: {count(num_empty, 'row')} without an answer. `rayflow generate` can fill them."
+        )
+    fit.num_rows = answers.total
     fit.reward = {"kind": reward, "column": column}
     if reward in (None, task.reward["kind"]):
         fit.reward |= task.reward
@@ -134,13 +162,40 @@ def _fit_answers(fit: Fit, column: str, answers: Answers, reward: str | None) ->
         return
     if fit.reward["kind"] == "exact" and is_list_in_text:
         fit.reward["list_in_text"] = "alternatives"
-    fit.has_labels = task.has_labels
-    fit.max_tokens = answers.longest + 8  # with room for the end of the turn
+    fit.num_labels = len(task.labels)
+    fit.max_tokens = (
+        answers.longest_list if is_json else answers.longest
+    ) + 8  # with room for the end of the turn
     template = fit.source.get("prompt_template", "{question}")
-    if not all(_names(template, label) for label in task.labels):
-        request = f"Reply with exactly one of: {', '.join(task.labels)}."
-        fit.source["prompt_template"] = template + "\n\n" + request.replace("{", "{{").replace("}", "}}")
-        fit.told.append(f"The template ends with: {request}")
+    if is_json != (task.reward["kind"] == "json_fields") or all(
+        _names(template, label) for label in task.labels
+    ):
+        return
+    if not task.lists_labels:
+        fit.told.append("They are too many to list in each prompt, so the starting model cannot know them.")
+        return
+    # Before the row's own text, where training and the engine compute it once for many rows.
+    request = f"{task.request}: {', '.join(task.labels)}."
+    fit.source["prompt_template"] = request.replace("{", "{{").replace("}", "}}") + "\n\n" + template
+    fit.told.append(f"The template begins with: {request}")
+
+
+def _fit_other_columns(fit: Fit, table: Table, rows: list[dict[str, Any]]) -> None:
+    """The user's template is the entire prompt. A column `System` may hold "SAP" as well as a system message."""
+    if not table.template or "detect_columns" in fit.source:
+        return
+    fit.source["detect_columns"] = False
+    used = {standard(name) for name in (*template_fields(table.template), table.answer or "")}
+    for name in (name for name in rows[0] if standard(name) in set(KNOWN["system"]) - used):
+        if "system" in fit.source.get("columns", {}):
+            return
+        if all(len(str(row.get(name)).split()) > 2 for row in rows):
+            fit.source["columns"] = fit.source.get("columns", {}) | {"system": name}
+            fit.told.append(f"The column '{name}' is the system message.")
+        else:
+            fit.told.append(
+                f"The column '{name}' is not used. For a system message: --set columns.system={name}"
+            )
 
 
 def _names(template: str, label: str) -> bool:

@@ -13,10 +13,12 @@ from rayflow.core.text import split_words
 from rayflow.evaluation.classification import MAX_LABELS, is_closed
 from rayflow.rewards.verifiers.gold import listed_in_text
 from rayflow.rewards.verifiers.json_fields import json_object
-from rayflow.sources.prompt_template import target_text
+from rayflow.sources.prompt_template import written_target
 
 _SHORT_WORDS = 5
-_MOST_LISTED = 30
+_MOST_LISTED, _LONGEST_LIST = 30, 1200
+"""Labels and characters. Canned replies are a closed set too."""
+_SEPARATORS = (";", "|", ",")
 _CODE = re.compile(
     r"""\s--?[A-Za-z]|[|{}\\`]|\$[({A-Za-z]|\w\(.*\)|[=<>]=|\w\s?=\s?[\w'"]|\s[~.]?/\w|(?i:\Aselect\s.*\sfrom\s)"""
 )
@@ -30,18 +32,29 @@ class Answers:
     Attributes:
         shapes: cells that are an "object", a "list" of alternatives, a "list in text", "code" or "long".
         texts: how often each answer occurs; counting ends where there are too many for labels.
-        longest: in bytes, which bound the tokens.
+        longest, longest_list: of the first item and of the entire cell, in bytes, which bound the tokens.
+        items: how often each item of a list occurs.
     """
 
     total: int = 0
     shapes: Counter[str] = field(default_factory=Counter)
     texts: Counter[str] = field(default_factory=Counter)
     longest: int = 0
+    longest_list: int = 0
+    items: Counter[str] = field(default_factory=Counter)
 
     def add(self, value: Any) -> None:
         """Count one cell."""
         listed = listed_in_text(value)
-        text = target_text(listed or value).strip()
+        text, whole = (
+            each.strip() for each in (written_target(listed or value), written_target(value, True))
+        )
+        self.longest_list = max(self.longest_list, len(whole.encode(errors="replace")))
+        if len(self.items) <= MAX_LABELS and isinstance(items := json_object(value), list):
+            self.items.update({str(each) for each in items if not isinstance(each, dict | list)})
+            self.shapes["several"] += len(items) != 1
+        self.shapes["empty list"] += text == "[]"
+        self.shapes["decimal"] += re.fullmatch(r"-?\d*\.\d+", text) is not None
         self.total += 1
         self.longest = max(self.longest, len(text.encode(errors="replace")))
         if len(self.texts) <= 4 * MAX_LABELS:
@@ -49,7 +62,7 @@ class Answers:
         self.shapes["object"] += json_object(text) is not None
         self.shapes["list"] += bool(listed) or isinstance(value, list)
         self.shapes["list in text"] += bool(listed)
-        self.shapes["code"] += _CODE.search(text[:1000]) is not None
+        self.shapes["code"] += _CODE.search(text[:1000]) is not None and not _is_prose(text)
         self.shapes["long"] += len(split_words(text[:1000])) > _SHORT_WORDS
 
     def are_mostly(self, shape: str) -> bool:
@@ -65,6 +78,19 @@ class Answers:
             labels[spellings.setdefault(_plain(text), text)] += number
         return labels if is_closed(len(labels), self.total) else Counter()
 
+    def joined_labels(self) -> tuple[str, list[str]] | None:
+        """The separator and the labels, if cells join several. In "Paris, France", each part has its fixed place."""
+        for separator in _SEPARATORS:
+            cells = [[part.strip() for part in text.split(separator) if part.strip()] for text in self.texts]
+            labels = {_plain(part): part for parts in reversed(cells) for part in parts}
+            first, later = (
+                {_plain(p) for parts in cells for p in parts[each]} for each in (slice(1), slice(1, None))
+            )
+            is_closed_set = is_closed(len(labels), self.texts.total()) and len(labels) <= len(cells)
+            if is_closed_set and first & later and not any(map(_is_prose, self.texts)):
+                return separator, sorted(labels.values())
+        return None
+
 
 @dataclass(frozen=True)
 class Task:
@@ -73,34 +99,49 @@ class Task:
     Attributes:
         description: follows "The answers are".
         reward: its settings, without the column.
-        labels: those that the prompt lists. The starting model could not know them.
-        has_labels: the answers are a closed set, even if it is too large to list.
+        labels: the closed set of the answers, if they have one. The starting model could not know them.
+        request: how the prompt asks for them.
     """
 
     description: str
     reward: dict[str, Any]
     labels: tuple[str, ...] = ()
-    has_labels: bool = False
+    request: str = "Reply with exactly one of"
+
+    @property
+    def lists_labels(self) -> bool:
+        """Whether the labels fit into every prompt."""
+        return 0 < len(self.labels) <= _MOST_LISTED and len(", ".join(self.labels)) <= _LONGEST_LIST
 
 
 def task_of(answers: Answers) -> Task:
-    """The first kind that fits: JSON objects, labels, commands or code, free text, or short answers."""
+    """The first kind that fits: several labels, JSON, one label, commands or code, free text, or short answers."""
+    if answers.shapes["several"] and is_closed(len(answers.items), answers.total):
+        told = f"lists of {count(len(answers.items), 'label')}. Each item counts, in any order (F1)."
+        request = "Reply with a JSON list of those that apply"
+        return Task(told, {"kind": "json_fields"}, tuple(sorted(answers.items)), request)
     if answers.are_mostly("object"):
         return Task("JSON objects. Each field counts, in any order (F1).", {"kind": "json_fields"})
-    alternatives = " Any item of a list counts as right, and the first one is trained." * bool(
-        answers.shapes["list"]
+    if answers.shapes["empty list"] and answers.items:  # a question would have at least one right answer
+        return Task(
+            "lists, some of them empty. Each item counts, in any order (F1).", {"kind": "json_fields"}
+        )
+    alternatives = (
+        " Any item of a list counts as right, and the first one is trained; json_fields trains the entire list."
+        * bool(answers.shapes["list"])
     )
     exact = {"kind": "exact", "ignore_case": True, "ignore_punctuation": _has_no_symbols(answers.texts)}
+    if joined := answers.joined_labels():
+        separator, names = joined
+        told = f"sets of {count(len(names), 'label')}, joined by '{separator}'. The entire set counts, in any order."
+        reward = exact | {"ignore_punctuation": _has_no_symbols(names), "separator": separator}
+        return Task(told, reward, tuple(names), f"Reply with all that apply, separated by '{separator}'")
+    if answers.are_mostly("decimal") and len(answers.texts) > _MOST_LISTED:
+        return Task("numbers. Only an exact match counts, so round them to a few values.", {"kind": "exact"})
     if labels := answers.labels:
         ((commonest, number),) = labels.most_common(1)
         told = f"{count(len(labels), 'label')}; {percent(number / answers.total, 0)} are '{commonest}'.{alternatives}"
-        if len(labels) > _MOST_LISTED:
-            return Task(
-                f"{told} They are too many to list in each prompt, so the starting model cannot know them.",
-                exact,
-                has_labels=True,
-            )
-        return Task(told, exact, tuple(sorted(labels)), has_labels=True)
+        return Task(told, exact, tuple(sorted(labels)))
     if answers.are_mostly("code"):
         return Task(
             f"commands or code. Only the exact text counts, with its case and punctuation.{alternatives}",
@@ -111,6 +152,13 @@ def task_of(answers: Answers) -> Task:
             f"free text. Similarity to the reference counts (chrF++).{alternatives}", {"kind": "chrf"}
         )
     return Task(f"short texts. An exact match counts, in any case.{alternatives}", exact)
+
+
+def _is_prose(text: str) -> bool:
+    """Sentences may hold placeholders, brackets and sums."""
+    words = text[:1000].split()
+    is_sentence = not text[:1].islower() and re.search(r"[\w)}][.!?](\s|\Z)", text) is not None
+    return is_sentence and 2 * sum(word.strip(",.!?:'").isalpha() for word in words) >= len(words) > 3
 
 
 def _plain(text: str) -> str:

@@ -19,7 +19,7 @@ from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError, ConfigError, ModelError
 from rayflow.models.device_map import bytes_over
 from rayflow.models.resolve import base_of, read_config
-from rayflow.pipeline.plans.stored import open_plan
+from rayflow.pipeline.plans.stored import open_plan, served_run
 from rayflow.runtime.hardware import torch_dtype
 from rayflow.storage.paths import Place
 
@@ -54,7 +54,7 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, con
     from rayflow.training.dataset import GroupFile
     from rayflow.training.scorers import ResponseScorer
 
-    plan = open_plan(folder)
+    plan = open_plan(served_run(folder))
     trained = plan.artifacts["train"]
     trained.manifest()
     adapter = str(trained.folder / "model")

@@ -63,7 +63,7 @@ def test_only_a_column_that_the_reward_reads_computes_a_row_again(verified: Nigh
 
     write(verified, [*rules[:-2], ALL_RIGHT, ALL_RIGHT], note="b")
     assert verified.run(DAYS[2]) == 0, verified.said  # the day brings no pair
-    assert sorted(verified.asked()) == ["Topic 10?", "Topic 11?"] and "(2 columns)" in verified.said
+    assert verified.asked() == [] and "(2 columns)" in verified.said
     (row,) = (row for row in verified.rows() if row["prompt"] == "Topic 11?")
     assert json.loads(row["metadata"]) == {"rule": ALL_RIGHT, "note": "b"} and set(row["rewards"]) == {1.0}
 

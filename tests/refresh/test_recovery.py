@@ -74,7 +74,7 @@ def held_back(daily: Daily, monkeypatch: pytest.MonkeyPatch) -> int:
     with monkeypatch.context() as patch:
         patch.setenv("REWARD_SHIFT", "-9")
         entry = daily.night(1, range(30, 40))
-    assert (entry.status, entry.exit_code) == ("held_back", 3) and "fell by" in entry.reasons[0]
+    assert (entry.status, entry.exit_code) == ("held_back", 3) and "fell by" in entry.reasons[1]
     daily.asked()
     return entry.table.version
 
@@ -104,8 +104,16 @@ def test_a_person_can_promote_the_rows_as_they_are(daily: Daily, held_back: int)
     assert daily.night(2, []).status == "unchanged" and daily.lowest_reward() < -8
 
 
+@pytest.mark.long
+def test_a_harder_topic_is_a_warning(daily: Daily) -> None:
+    entry = daily.night(1, (f"junk {i}" for i in range(8)))
+    assert entry.status == "promoted" and "the new prompts differ" in entry.warnings[0]
+    assert daily.night(2, range(100, 110)).table.computed == 10
+
+
 @pytest.mark.slow
 def test_bad_prompts_are_never_diluted_and_can_be_discarded(daily: Daily) -> None:
+    daily.path.write_text(daily.config("refresh.gate.max_reward_shift=0.6").to_yaml())  # the user's own limit
     junk = daily.night(1, (f"junk {i}" for i in range(8))).table.version
     for day, names in ((2, range(100, 200)), (3, range(200, 210))):
         entry = daily.night(day, names)
@@ -126,7 +134,7 @@ def test_better_responses_pass_and_a_reward_that_rose_by_itself_does_not(
 ) -> None:
     with monkeypatch.context() as patch:
         patch.setenv("REWARD_SHIFT", "3")
-        assert "rose by" in daily.night(1, range(30, 35)).reasons[0]
+        assert "rose by" in daily.night(1, range(30, 35)).reasons[1]
         assert "The reward has changed" in daily.night(2, [], KIND_WORDS).reasons[0]
     assert daily.night(3, [], KIND_WORDS, "refresh.gate.max_rescore_drift=null").status == "held_back"
     entry = daily.night(4, [], KIND_WORDS)

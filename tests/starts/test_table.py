@@ -37,8 +37,10 @@ def test_one_table_becomes_training_and_evaluation_prompts(tiny_model, monkeypat
     monkeypatch.chdir("my tickets")
     config = load_config("run.yaml")
     train, held_out = ({row.question for row in prompts(source)} for source in config.sources)
-    assert len(train | held_out) == len(train) + len(held_out) == 60 and 5 < len(held_out) < 20
-    assert min(train).startswith("Which team? It broke {again} on day")
+    assert len(train | held_out) == len(train) + len(held_out) == 60 and len(held_out) == 12
+    assert min(train).startswith(
+        "Reply with exactly one of: Billing, Tech.\n\nWhich team? It broke {again} on day"
+    )
     assert (config.reward.kind, config.reward.column, config.sample.max_tokens) == ("exact", "Category", 15)
     assert config.source == "targets" and {row.target for row in prompts(config.prompts.train)} == {
         "Billing",
@@ -138,7 +140,7 @@ def test_each_kind_of_answer_gets_a_reward_that_gives_the_trained_text_full_mark
     for row in rows:
         right, other = reward.score(row, [row.target, wrong(row.target)])
         assert right == pytest.approx(1) and other < 0.9
-        assert row.question.partition("\n\nReply with")[0].endswith("?")
+        assert row.question.endswith("?")
 
 
 @pytest.mark.parametrize(
@@ -159,7 +161,7 @@ def test_answers_that_copy_from_the_prompt_get_less_training(answer, training):
 def test_the_labels_are_those_of_the_whole_column():
     output, config = initialized(["Billing"] * 3000 + ["Billing."] + ["IT"] * 3000 + ["Shipping"] * 50, "csv")
     assert "one of: Billing, IT, Shipping." in output and config.reward.ignore_punctuation
-    assert (config.train.num_epochs, config.prompts.evaluation.hash_range) == (2, (0.917, 1))
+    assert (config.train.num_epochs, len(prompts(config.prompts.evaluation))) == (2, 500)
 
 
 def test_the_tables_text_stays_text():
@@ -167,7 +169,7 @@ def test_the_tables_text_stays_text():
     _, config = initialized([label, "no"] * 10, column=column, options=("--template", r"Which?\n{question}"))
     assert (config.prompts.train.limit, config.reward.column) == (None, column)
     question = prompts(config.prompts.train)[0].question
-    assert question.startswith("Which?\nCase") and question.endswith(f"{label}, no.")
+    assert f"{label}, no.\n\nWhich?\nCase" in question
     command("init", "büro", *TABLE)
     assert load_config("büro/run.yaml").name == "b-ro"
 
@@ -180,3 +182,61 @@ def test_the_dry_run_checks_the_answers_against_the_prompt_and_the_reward(tiny_m
     assert "does not get full marks" in command(*plain, "--set=prompts.train.target_column=Ticket ID")
     said = command(*plain, "--set=prompts.train.prompt_template=Is {Ticket ID} for {Category}?")
     assert "'Category' holds the right answers, and is also a part of the prompt" in said
+
+
+TAGS = [["Billing", "Login"], ["Login"], [], ["Tech", "Billing"]] * 15
+
+
+def targets(config):
+    return {row.target for source in config.sources for row in prompts(source)}
+
+
+@pytest.mark.parametrize("suffix", ["jsonl", "csv"])
+def test_a_list_of_labels_is_trained_whole(suffix):
+    output, config = initialized(TAGS, suffix)
+    assert "lists of 3 labels" in output and sorted(map(json.loads, targets(config))) == sorted(TAGS[:4])
+    reward = build("reward", config.reward)
+    for row in prompts(config.prompts.train):
+        assert reward.score(row, [json.dumps(json.loads(row.target)[::-1]), '["x"]']).tolist() == [1, 0]
+
+
+@pytest.mark.parametrize("separator", [", ", ";", " | "])
+def test_joined_labels_are_a_set_and_empty_cells_are_skipped(separator):
+    output, config = initialized(map(separator.join, TAGS), "csv")
+    assert ": Billing, Login, Tech." in output and "Skipped: 15 rows" in output
+    row = next(row for row in prompts(config.prompts.train) if row.target.startswith("Tech"))
+    assert build("reward", config.reward).score(row, [f"billing{separator}Tech", "Tech"]).tolist() == [1, 0]
+    assert [len(prompts(source)) for source in config.sources] == [36, 9]
+
+
+def test_json_is_trained_as_it_was_written():
+    written = ['{"name": "A",  "phone": null}', "{}", '{"name": null}']
+    assert targets(initialized(written * 20, "csv")[1]) == set(written)
+
+
+@pytest.mark.parametrize(
+    ("answer", "said"),
+    [
+        (lambda i: f"Dear {{{{Name}}}}, your {i} item(s) are on their way to you.", "free text"),
+        (lambda i: f"Reply number {i % 20}. " + "We are sorry. " * 30, "too many to list"),
+        (lambda i: ["Paris, France", "Lyon, France", "Rome, Italy"][i % 3], "are 3 labels"),
+        (lambda i: i / 7, "are numbers"),
+    ],
+)
+def test_answers_that_resemble_another_kind(answer, said):
+    assert said in initialized(map(answer, range(60)))[0]
+
+
+@pytest.mark.parametrize(
+    "column", ["image", "Tools", "System", "chosen", "messages", "input", "label", "history"]
+)
+def test_a_column_of_any_name_is_carried_along_or_used_by_the_template(column):
+    Path("t.csv").write_text(
+        f"Note,{column},Team\n" + "".join(f"case {i},SAP,{'AB'[i % 2]}\n" for i in range(20))
+    )
+    for folder, field in (("unused", ""), ("used", f" {{{column}}}")):
+        command("init", folder, "--data", "t.csv", "--template", "A or B? {Note}" + field, "--answer", "Team")
+        rows = prompts(load_config(f"{folder}/run.yaml", ["prompts.train.path=t.csv"]).prompts.train)
+        assert len(rows) == 16 and {(len(row.messages), "SAP" in row.text) for row in rows} == {
+            (1, bool(field))
+        }

@@ -10,16 +10,17 @@ from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from typing import Any
 
-from rayflow.config.refresh import RefreshConfig
+from rayflow.config.refresh import INITIAL_DAY, RefreshConfig
 from rayflow.core.formatting import count
 from rayflow.core.options import build
+from rayflow.core.verdict_rules import Rule
 from rayflow.losses.base import needs
 from rayflow.pipeline.stages.set_aside import num_set_aside
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.history import ModelResult
 from rayflow.refresh.model.gate import read_models
 from rayflow.refresh.model.replay import TrainingRows, ids_by_version, new_and_replayed
-from rayflow.refresh.model.serving import Pointer
+from rayflow.refresh.model.serving import INITIAL, Pointer, is_new_base
 from rayflow.refresh.model.tuning import next_tuning
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.storage.artifact import fingerprint
@@ -57,6 +58,9 @@ def plan_training(
 ) -> TrainingPlan:
     """For one table version. `pointer` is None without `refresh.promote`."""
     options, promote, first_day = config.refresh.continual, config.refresh.promote, None
+    if promote is not None and pointer is not None and is_new_base(pointer, config.model):
+        promote = promote.model_copy(update={"start_from": "base"})
+        config = config.model_copy(update={"refresh": config.refresh.model_copy(update={"promote": promote})})
     if options is not None and options.days is not None:
         first_day = str(date.fromisoformat(folder.record(version).date) - timedelta(days=options.days - 1))
     needs_pairs = needs(build("loss", config.train.loss)).unit == "pairs"
@@ -75,7 +79,7 @@ def plan_training(
     is_stalled = rest == 0 and periods.bit_count() == 1
     if options.rows == "new" and promote.start_from == "service":
         rows = new_and_replayed(
-            ids,
+            _with_initial_version(ids, folder),
             learned_versions(pointer, models),
             models[-1].version if models else 0,
             backlog=max(options.backlog, promote.stalled_after) if is_stalled else options.backlog,
@@ -84,6 +88,19 @@ def plan_training(
         )
     plan = replace(plan, rows=rows)
     return _tuned(plan, models, version, is_stalled) if rows.total else plan
+
+
+def _with_initial_version(ids: dict[int, list[str]], folder: RefreshFolder) -> dict[int, list[str]]:
+    """Model 0 has learned `refresh.initial_data`, so its rows count as version 0 until they are computed again."""
+    initial, first = (
+        set(folder.day_ids(INITIAL_DAY) or ()),
+        folder.day_record(INITIAL_DAY).get("first_version", 0),
+    )
+    moved: dict[int, list[str]] = {}
+    for version, keys in ids.items():
+        for key in keys:
+            moved.setdefault(INITIAL if version <= first and key in initial else version, []).append(key)
+    return moved
 
 
 def learned_versions(pointer: Pointer, models: Sequence[ModelResult]) -> set[int]:
@@ -102,6 +119,10 @@ def _tuned(plan: TrainingPlan, models: Sequence[ModelResult], version: int, is_s
     assert options is not None and promote is not None
     last = models[-1].training if models else None
     last = last if last is not None and last.settings == plan.settings else None
+    if (
+        last is not None and promote.start_from == "base"
+    ):  # a loss to the served model is no sign of a high rate
+        last = replace(last, failed=[Rule.NO_GAIN if name in set(Rule) else name for name in last.failed])
     max_drift = config.limits.max_drift if config.measures_drift and not promote.allows_drift else None
     min_weight = train.stay_close or (options.stay_close if max_drift else 0.0)
     tuning = next_tuning(last, plan.rows.total, min_weight, max_drift)

@@ -123,7 +123,9 @@ def standing_objections(choice: dict[str, Any], options: PromoteOptions, limits_
     unchecked = options.min_win_rate == 0, "set refresh.promote.min_win_rate to 0"
     overrides: dict[str, tuple[bool, str]] = {
         **dict.fromkeys((Rule.NO_GAIN, Rule.LOSS, Rule.LOWER_MEAN, Rule.FLAT), tolerant),
-        **dict.fromkeys((Rule.MEAN_LOSS, Rule.FAILURES, Rule.CONSTANT, Rule.SEEN), unchecked),
+        **dict.fromkeys(
+            (Rule.MEAN_LOSS, Rule.SLICE_LOSS, Rule.FAILURES, Rule.CONSTANT, Rule.SEEN), unchecked
+        ),
         Rule.OPINION_LOSS: (False, "remove that reward from evaluate.rewards"),
         Rule.BENCHMARK_LOSS: (options.max_benchmark_drop != "auto", "set refresh.promote.max_benchmark_drop"),
     }
@@ -160,8 +162,9 @@ def failed_checks(
 def _results(summary: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """The evaluation and the benchmarks."""
     opinions = summary.get("second_opinions") or {}
-    # The first second opinion takes the training reward's place in every check of the win rate.
-    evaluation = (summary.get("evaluation") or {}) | next(iter(opinions.values()), {})
+    name = (summary.get("choice") or {}).get("decided_by", next(iter(opinions), ""))
+    # A deciding second opinion takes the training reward's place in every check of the win rate.
+    evaluation = (summary.get("evaluation") or {}) | opinions.get(name, {})
     return evaluation, {name: each for name, each in (summary.get("benchmarks") or {}).items() if each}
 
 

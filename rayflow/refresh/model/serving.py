@@ -14,10 +14,10 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from rayflow.config.refresh import RefreshOptions
-from rayflow.errors import ArtifactError, ConfigError
-from rayflow.models.resolve import base_of, model_digest, resolve_model
+from rayflow.errors import ArtifactError
+from rayflow.models.resolve import base_of, is_hub_id, model_digest, resolve_model
 from rayflow.refresh.folder import RefreshFolder
-from rayflow.storage.files import read_json, write_json
+from rayflow.storage.files import numbers, read_json, write_json
 from rayflow.storage.lease import Lease
 from rayflow.storage.paths import Place, as_place
 from rayflow.storage.versions import Format
@@ -36,12 +36,15 @@ class ServedModel:
         path: of a trained model relative to the table's directory, which may be moved; else a directory or a Hub id.
         digest: of its content (see `model_digest`).
         parent: the version that it replaced, to which a rollback returns.
+        base, base_digest: the configuration's `model` that it descends from, if that is not model 0.
     """
 
     version: int
     path: str
     digest: str
     parent: int | None = None
+    base: str | None = None
+    base_digest: str | None = None
 
     def location(self, folder: RefreshFolder) -> str:
         """What an engine loads."""
@@ -117,8 +120,10 @@ def required_pointer(folder: RefreshFolder) -> Pointer:
         ArtifactError: there is none.
     """
     if (pointer := read_pointer(folder)) is None:
+        trained = f" Or name one of the runs in {folder.trained}." if folder.trained.exists() else ""
         raise ArtifactError(
             f"{folder.root} has no model in service. Set refresh.promote in its configuration, and run a refresh."
+            f"{trained}"
         )
     return pointer
 
@@ -137,8 +142,7 @@ def serving_lease(
 def pointer_for(folder: RefreshFolder, model: str) -> Pointer:
     """The pointer as it is to be for a configuration with this `model`; nothing is written.
 
-    Raises:
-        ConfigError: `model` is another one than the trained model in service descends from.
+    Once a model has been evaluated, another `model` does not change it (see `is_new_base`).
     """
     model, pointer = resolve_model(model), read_pointer(folder)
     if pointer is not None and pointer.version != INITIAL and pointer.served[0].path == model:
@@ -156,18 +160,25 @@ def pointer_for(folder: RefreshFolder, model: str) -> Pointer:
             served=(initial,),
         )
     before, served = pointer.served[0], (initial, *pointer.served[1:])
+    is_available = before.path != model and (is_hub_id(before.path) or as_place(before.path).exists())
+    if initial.digest != before.digest and (
+        pointer.version != INITIAL or (is_available and numbers(folder.models))
+    ):
+        return pointer
     if pointer.version == INITIAL:
         if initial.digest != before.digest:
             pointer = replace(pointer, since=time.time(), by="config", previous_model=before.path)
             pointer = replace(pointer, change=pointer.change + 1) if pointer.change else pointer
         return replace(pointer, model=model, base_model=base_of(model), served=served)
-    if initial.digest != before.digest:
-        raise ConfigError(
-            f"model is {model}, but model {pointer.version} is in service, which was trained from "
-            f"{before.path}. Restore the previous value of model. Or start over from the new model: run "
-            f"`rayflow table {folder.root} --rollback-model --version 0`, and then this refresh."
-        )
     return replace(pointer, served=served)
+
+
+def is_new_base(pointer: Pointer, model: str) -> bool:
+    """Whether the model in service descends from another model than the configuration's."""
+    served, initial, model = pointer.lineage()[0], pointer.served[0], resolve_model(model)
+    return model != (served.base or initial.path) and model_digest(model) != (
+        served.base_digest or initial.digest
+    )
 
 
 def is_stored(folder: RefreshFolder, pointer: Pointer) -> bool:
@@ -198,9 +209,14 @@ def put_in_service(folder: RefreshFolder, pointer: Pointer, model: ServedModel, 
     return changed
 
 
-def successor(folder: RefreshFolder, pointer: Pointer, version: int, location: str) -> ServedModel:
+def successor(
+    folder: RefreshFolder, pointer: Pointer, version: int, location: str, base: str | None
+) -> ServedModel:
     """A trained model as the successor of the one in service."""
-    return ServedModel(version, relative_path(folder, location), model_digest(location), pointer.version)
+    model = ServedModel(version, relative_path(folder, location), model_digest(location), pointer.version)
+    if base is None or base == pointer.served[0].path:
+        return model
+    return replace(model, base=base, base_digest=model_digest(base))
 
 
 def relative_path(folder: RefreshFolder, location: str) -> str:

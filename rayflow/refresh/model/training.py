@@ -16,6 +16,7 @@ from rayflow.config.refresh import PromoteOptions, RefreshConfig
 from rayflow.core.rows import Prompt
 from rayflow.core.schema import schema_of
 from rayflow.models.chat.episode import episodes_of, with_episodes
+from rayflow.models.resolve import resolve_model
 from rayflow.pairing.labels import without_poor_ties
 from rayflow.pipeline.checks.accepted import accepted_warning
 from rayflow.pipeline.method import Method
@@ -31,7 +32,7 @@ from rayflow.refresh.history import ModelResult, Standing, TrainingResult
 from rayflow.refresh.model.continual import plan_training
 from rayflow.refresh.model.gate import failed_checks, judge_model
 from rayflow.refresh.model.serving import INITIAL, Pointer
-from rayflow.refresh.retention import is_model_removed, remove_groups, training_run
+from rayflow.refresh.retention import is_run_gone, remove_groups, training_run
 from rayflow.refresh.table.changes import Attempt
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.export import export, table_rows
@@ -101,7 +102,7 @@ class Training:
         console.print(self.plan.description, highlight=False, soft_wrap=True)
         if not (self._groups / CARD).exists():
             delete_remains(self._groups)
-            (self._write_given if self.config.source == "given" else self._write)()
+            (self._write if self.plan.config.source == "sampled" else self._write_given)()
         plan = build_run_plan(self.config)
         stored = (name for name, artifact in plan.artifacts.items() if self._pointer and artifact.exists)
         outdated = [name for name in stored if plan.artifacts[name].changes(plan.identities[name])]
@@ -112,13 +113,13 @@ class Training:
 
     def warning(self) -> str:
         """See `accepted_warning`. The run cannot check that: it gets only the accepted responses."""
-        return accepted_warning(self.plan.config, self._rows())
+        return accepted_warning(self.plan.config, self._rows()) if self.plan.config.selects else ""
 
     def _reuse_responses(self, plan: Plan) -> None:
         """Take what unchanged models have computed for earlier nights. Scores are not taken: a server may change."""
         shelf = Shelf()
         for version in sorted(numbers(self._folder.models), reverse=True)[:2]:
-            if version < self._version and not is_model_removed(self._folder, version):
+            if version < self._version and not is_run_gone(self._folder, version):
                 shelf.add(training_run(self._folder, version))
         shelf.fill(plan, (*START_STAGES, "eval-prompts", "eval-sample-sft", "original-sample"))
 
@@ -146,6 +147,7 @@ class Training:
             stay_close=self.config.train.stay_close,
             drift=trained[rate]["drift"] if trained else result.drift,
             failed=failed_checks(self.config, summary, judged, options) if options and result.reasons else [],
+            base=resolve_model(self.plan.config.model),
         )
         return replace(result, training=training)
 
@@ -194,7 +196,7 @@ def train_config(
     del data["refresh"], data["score"]
     groups = folder.groups(version, selection)
     is_given = (
-        config.source == "given"
+        config.source != "sampled"
     )  # the table's texts would lose the turns and the token ids of episodes
     data |= {} if is_given else {"source": "direct", "select": None, "pair": None}
     data |= {"name": f"version-{version}", "runs_dir": str(folder.trained), "notify": None}
@@ -241,7 +243,7 @@ def _with_rewards(row: dict[str, Any]) -> Prompt:
     )
     rewards = dict(zip(texts, row.pop("rewards"), strict=True))
     episodes = episodes_of(row["metadata"])
-    if episodes[0].reward is None and all(each.text.strip() in rewards for each in episodes):
+    if episodes and episodes[0].reward is None and all(each.text.strip() in rewards for each in episodes):
         episodes = [replace(each, reward=rewards[each.text.strip()]) for each in episodes]
     metadata = with_episodes(row["metadata"], episodes)
     return Prompt(**row | {"messages": tuple(row["messages"] or ()), "metadata": metadata})

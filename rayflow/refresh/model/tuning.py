@@ -11,7 +11,7 @@ from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT
 _NEAR_LIMIT, _FAR_FROM_LIMIT = 0.7, 0.4
 """Fractions of `max_drift`."""
 _MAX_WEIGHT_FACTOR = 8
-_LOSSES = {Rule.LOSS, Rule.MEAN_LOSS, Rule.OPINION_LOSS, Rule.BENCHMARK_LOSS, DIVERGED}
+_LOSSES = {Rule.LOSS, Rule.MEAN_LOSS, Rule.OPINION_LOSS, Rule.BENCHMARK_LOSS, Rule.SLICE_LOSS, DIVERGED}
 
 
 @dataclass(frozen=True)

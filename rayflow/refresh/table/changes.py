@@ -11,6 +11,7 @@ that is resumed after a kill does the same work even if the data files have grow
     restored.txt   ids of rows that come back from the promoted version, where a later one had replaced them
     todo.jsonl     prompts to compute
     pending.txt    "id day" of every prompt whose row is not promoted, with the day on which it was first computed
+    days.txt       "id day" of every row of the daily files that were read
     dropped.jsonl  prompts that were left out, with reasons
     plan.json      identity and counts; written last
 """
@@ -20,7 +21,7 @@ from __future__ import annotations
 import json
 import math
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field, replace
@@ -33,12 +34,16 @@ import pyarrow.compute as pc
 
 from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig
-from rayflow.core.rows import Failure, GivenPrompt, Prompt
+from rayflow.core.rows import SOURCE_COLUMN, Example, Failure, Prompt
 from rayflow.core.schema import from_table, schema_of
 from rayflow.errors import DataError
+from rayflow.pipeline.method import Method
 from rayflow.pipeline.plans.benchmarks import training_source
 from rayflow.refresh.days import Days
+from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.table.day_rows import DayRows
 from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.refresh.table.examples import as_prompt
 from rayflow.refresh.table.held_out import without_held_out
 from rayflow.refresh.table.recipe import PARTS, Recipe, columns_digest, content_of, needs_of_reward, recipe_of
 from rayflow.refresh.todo import line, read_back
@@ -51,9 +56,10 @@ from rayflow.storage.paths import Place, delete
 NEW, PROMPT, COLUMNS = "new", "prompt", "columns"
 HELD_BACK, ROLLED_BACK, RECOMPUTE = "held back", "rolled back", "recompute"
 TODO, PENDING = "todo.jsonl", "pending.txt"
+DAYS = "days.txt"
 EARLIER = "earlier-policies.json"
-FILES = ("carried.txt", "restored.txt", TODO, PENDING, "dropped.jsonl")
-"""What a decision is written to, beside plan.json; only TODO and PENDING are read once its attempt is done."""
+FILES = ("carried.txt", "restored.txt", TODO, PENDING, DAYS, "dropped.jsonl")
+"""What a decision is written to, beside plan.json; only TODO, PENDING and DAYS are read once its attempt is done."""
 
 
 class KnownRow(NamedTuple):
@@ -130,6 +136,7 @@ class Request:
         recompute: compute the day's rows again, although they are up to date.
         earlier_policies: models that were in service before, as in `Recipe.identity`. Their rows stay.
         resample: the fraction of the table to sample again, among those rows.
+        pools_held_out: see `RefreshConfig`. A stored row then stays, and is not held out.
     """
 
     date: str
@@ -137,6 +144,16 @@ class Request:
     recompute: bool = False
     earlier_policies: frozenset[str] = frozenset()
     resample: float = 0.0
+    pools_held_out: bool = False
+
+    @property
+    def replaced_days(self) -> list[str]:
+        """The days whose files replace their stored rows. Log rotation may empty a file, so that takes `recompute`."""
+        return (
+            sorted({*self.days.sources, *([self.date] if self.recompute else [])})
+            if self.days.per_day
+            else []
+        )
 
 
 class Changes:
@@ -165,6 +182,8 @@ class Changes:
             self._promoted = known_rows(base.table, base.latest, recipe, self._columns, earlier)
         self._resampled = oldest_off_policy(self._promoted, request.resample)
         self._first_days = base.maker.pending() if base.maker and base.latest != base.head else {}
+        self._root = RefreshFolder(config.root)
+        self._day_rows = DayRows(self._root, base.maker.day_ids() if base.maker else {})
         self._own_ids: set[str] = set()
         self._undone_ids: set[str] = set()
         self._kept: set[str] = set()
@@ -190,9 +209,13 @@ class Changes:
                 for name in FILES
             }
             dedup = stack.enter_context(deduplicator(self._config.prompts.train, self._config.refresh.dedup))
-            for item in without_held_out(self._prompts(), self._config):
+            kept = self._head.keys() | self._promoted.keys() if self._request.pools_held_out else ()
+            for item in without_held_out(self._prompts(), self._config, self._root, kept):
                 is_stored = item.prompt_id in self._head or item.prompt_id in self._promoted
-                failure = item if isinstance(item, Failure) else dedup.check(item, is_stored)
+                failure = item if isinstance(item, Failure) else None
+                # A dataset may have several answers or pairs for one prompt.
+                if isinstance(item, Prompt) and self._config.selects:
+                    failure = dedup.check(item, is_stored)
                 if failure is not None:
                     self._dropped[failure.reason] += 1
                     files["dropped"].write(json.dumps(asdict(failure), ensure_ascii=False) + "\n")
@@ -204,13 +227,14 @@ class Changes:
                     files["pending"].write(f"{item.prompt_id} {first_day}\n")
                 self._totals[where] += 1
                 self._kept.add(item.prompt_id)
+            files["days"].writelines(self._day_rows.lines())
         if not self._kept and self._request.days.sources:
             raise DataError(
                 f"{self._config.prompts.train.name} holds no usable prompt: {dict(self._dropped)}."
             )
         data: dict[str, Any] = {"identity": identity, "settings": settings, "counts": self._counts()}
         data["days"] = [*self._request.days.skipped, self._request.date]
-        data["sizes"] = self._request.days.sizes
+        data["stamps"], data["replaced_days"] = self._request.days.stamps, self._request.replaced_days
         write_json(self._folder / "plan.json", data)
         return data
 
@@ -258,7 +282,11 @@ class Changes:
                     yield item
         self._totals["read"] = len(seen)
         if self._config.refresh.missing == "keep":
-            yield from self._missing(seen)
+            # A log's rows lose the votes of a day instead.
+            removed = self._day_rows.removed(
+                self._request.replaced_days if self._config.source != "given" else ()
+            )
+            yield from self._missing(seen | removed)
         yield from (
             item for item in self._read() if isinstance(item, Failure) or item.prompt_id not in self._head
         )
@@ -271,10 +299,16 @@ class Changes:
         request, taken = self._request, set[str]()
         for day, source in request.days.sources.items():
             is_own = day == request.date
-            for item in self._rows(source, Prompt):
+            for item in self._rows(day, source):
                 if isinstance(item, Prompt):
                     row = self._promoted.get(item.prompt_id)
-                    if item.prompt_id in taken or (not is_own and row is not None and row.date > day):
+                    if item.prompt_id in taken:
+                        continue
+                    if (
+                        not is_own
+                        and row is not None
+                        and self._day_rows.is_superseded(item.prompt_id, day, row.date)
+                    ):
                         continue
                     if len(request.days.sources) > 1:
                         taken.add(item.prompt_id)
@@ -282,13 +316,17 @@ class Changes:
                         self._own_ids.add(item.prompt_id)
                 yield item
 
-    def _rows(self, source: PromptSource, record: type[Prompt]) -> Iterator[Prompt | Failure]:
+    def _rows(self, day: str, source: PromptSource) -> Iterator[Prompt | Failure]:
         prompts = self._config.prompts.model_copy(update={"train": source})
         source, days = (
             training_source(self._config.model_copy(update={"prompts": prompts})),
             self._request.days,
         )
-        return read(source, record, undated_tasks=days.undated_tasks if days.per_day else ())
+        undated = days.undated_tasks if days.per_day else ()
+        for row in read(source, Method(self._config).prompts, undated_tasks=undated):
+            if days.per_day and isinstance(row, Prompt) and row.columns.get(SOURCE_COLUMN) not in undated:
+                self._day_rows.add(day, row.prompt_id)
+            yield as_prompt(row) if isinstance(row, Example) else row
 
     def _read_given(self) -> Iterator[Prompt | Failure]:
         """With `missing: keep`, a prompt's new responses join those that readers have of it."""
@@ -296,7 +334,7 @@ class Changes:
 
         def rows() -> Iterator[Prompt | Failure]:
             for day, source in sorted(days.sources.items()):
-                for row in self._rows(source, GivenPrompt):
+                for row in self._rows(day, source):
                     if not days.per_day or isinstance(row, Failure):
                         yield row
                     elif rest := without_days(row, [] if day == max(days.sources) else [EVERY_DAY]):
@@ -317,7 +355,7 @@ class Changes:
         request = self._request
         if self._config.source != "given" or not request.days.per_day:
             return prompts
-        days = {request.date, *request.days.skipped}
+        days = request.replaced_days
         return filter(None, (without_days(prompt, days) for prompt in prompts))
 
     def _missing(self, seen: set[str]) -> Iterator[Prompt]:
@@ -483,10 +521,21 @@ class Attempt:
         """The days whose data it has read."""
         return self._planned.get("days", [self.name[:10]])
 
-    @property
-    def sizes(self) -> dict[str, int | None]:
-        """By day, the bytes of its data when it was read."""
-        return (self.plan or {}).get("sizes", {})
+    def day_ids(self) -> dict[str, list[str]]:
+        """By day, the rows of its file; empty where retention has removed the list."""
+        path, ids = self.folder / DAYS, defaultdict[str, list[str]](list)
+        if not path.exists():
+            return {}
+        for key, day in map(str.split, path.read_text(encoding="utf-8").splitlines()):
+            ids[day].append(key)
+        return {day: ids[day] for day in self._planned["replaced_days"]}
+
+    def finish_days(self, folder: RefreshFolder, version: int) -> None:
+        """The night's own day last: while it is not done, a second call finishes the others."""
+        plan, ids = self.plan or {}, self.day_ids()
+        sizes = {day: {"size": size} for day, size in plan.get("sizes", {}).items() if size is not None}
+        for day in self.days if plan else [self.name[:10]]:
+            folder.finish_day(day, version, plan.get("stamps", sizes).get(day, {}), ids.get(day))
 
     def earlier_policies(self) -> dict[str, str]:
         """By prompt id, the model that sampled its reused responses, where that is not today's."""

@@ -27,10 +27,22 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pyarrow.fs import LocalFileSystem, SubTreeFileSystem
 
-from rayflow.core.rows import Accepted, Float32s, Int32s, Lengths, PreferencePairs, Prompt, Scores
+from rayflow.core.rows import (
+    Accepted,
+    Encoded,
+    Example,
+    Float32s,
+    Int32s,
+    Lengths,
+    PreferencePairs,
+    Prompt,
+    Scores,
+    Thoughts,
+)
 from rayflow.core.schema import schema_of, view
 from rayflow.errors import ArtifactError, BucketError, BusyError, MissingPackageError, RayflowError
-from rayflow.pipeline.stages.base import read_table
+from rayflow.pipeline.stages.base import read_rows, read_table
+from rayflow.refresh.table.examples import group_columns
 from rayflow.refresh.table.recipe import STAGES, Recipe
 from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.bucket.client import permanent_error
@@ -201,6 +213,18 @@ class PreferenceTable:
         """The data files of a version, by their paths below the table's directory, with their numbers of rows."""
         known = pa.table(self._open(version).get_add_actions(flatten=True)).to_pydict()
         return dict(zip(known["path"], known.get("num_records", []), strict=True))
+
+    def stored_rows(self, columns: list[str]) -> Iterator[tuple[str, dict[str, Any]]]:
+        """The rows of all data files, whichever version they belong to, each with its file's path."""
+        for path in self.folder.glob("date=*/policy=*/*.parquet"):
+            name = "/".join(str(path).split("/")[-3:])
+            with path.open("rb") as source:
+                try:
+                    file = pq.ParquetFile(source)
+                except pa.ArrowInvalid:  # of an interrupted write, which `vacuum` removes
+                    continue
+                for batch in file.iter_batches(BATCH_ROWS, columns=columns):
+                    yield from ((name, dict.fromkeys(columns) | row) for row in batch.to_pylist())
 
     def replace(
         self,
@@ -397,9 +421,7 @@ def new_rows(
         date: the day they were made for.
         attempt: the try that made them.
     """
-    sources = [artifacts[name] for name in STAGES]
-    for index in each_shard(sources):
-        table = read_table(sources, index, view(Group, Lengths))
+    for table in _groups(artifacts):
         columns = {
             field.name: table.column(field.name)
             if field.name in table.column_names
@@ -414,6 +436,21 @@ def new_rows(
         columns["content"] = pa.array([contents[key] for key in ids], pa.string())
         columns |= {name: pa.repeat(pa.scalar(value), len(ids)) for name, value in same.items()}
         yield pa.table([columns[name] for name in SCHEMA.names], schema=SCHEMA)
+
+
+def _groups(artifacts: dict[str, Artifact]) -> Iterator[pa.Table]:
+    if "encode" not in artifacts:
+        sources = [artifacts[name] for name in STAGES]
+        yield from (read_table(sources, index, view(Group, Lengths)) for index in each_shard(sources))
+        return
+    prompts, encoded = artifacts["prompts"], artifacts["encode"]
+    for index in each_shard([prompts, encoded]):
+        examples = {row.prompt_id: row for row in read_rows([prompts], index, Example)}
+        thoughts = Thoughts if "thoughts" in encoded.shards.read(index).column_names else None
+        rows = read_rows([encoded], index, view(Encoded, thoughts))
+        columns = [group_columns(examples[row.prompt_id], row) for row in rows]
+        table = pa.Table.from_pylist(columns, schema_of(view(Group, Lengths)))
+        yield table if thoughts else table.drop_columns("thought_tokens")
 
 
 def lengths(column: pa.ChunkedArray) -> pa.Array:

@@ -62,6 +62,7 @@ class Evidence:
         rescored: how far the rewards of promoted responses have changed, in standard deviations; None if not checked.
         reversed: the fraction of their pairs that an edited reward orders the other way; None if not checked.
         is_continual: whether `refresh.continual` is set.
+        has_local_policy: whether the responses come from weights whose content is in the recipe.
     """
 
     whole: Measures
@@ -81,6 +82,7 @@ class Evidence:
     rescored: Mean | None = None
     reversed: Mean | None = None
     is_continual: bool = False
+    has_local_policy: bool = False
 
     @property
     def scopes(self) -> dict[str, Measures]:
@@ -172,8 +174,9 @@ def _has_steady_recipe(options: GateOptions, seen: Evidence) -> bool:
     """Whether only the prompts, or a model that has passed the model gate, can have changed the rows."""
     is_vetted = not seen.model_changed or seen.service in ("promoted", "chosen")
     is_steady = any(verdict.passed for verdict in _rescoring(options, seen))
-    has_model_gate = seen.is_continual and seen.service is not None
-    return has_model_gate and is_steady and is_vetted and not seen.sampling_changed
+    # Without a model gate, nothing would notice an endpoint or a log that has gone bad.
+    is_covered = seen.service is not None or (seen.has_local_policy and seen.has_carried)
+    return seen.is_continual and is_covered and is_steady and is_vetted and not seen.sampling_changed
 
 
 def _is_default(verdict: Verdict) -> bool:
@@ -351,7 +354,7 @@ class AttemptFacts:
         rescore: scores some rows of a version again; see `rescored_changes`.
         reward: what the recipe's reward is made of.
         has_earlier_policies: whether it has scored the responses of earlier models again.
-        is_continual: see `Evidence`.
+        is_continual, has_local_policy: see `Evidence`.
     """
 
     wanted: int
@@ -364,6 +367,7 @@ class AttemptFacts:
     reward: Mapping[str, Any] = field(default_factory=dict)
     has_earlier_policies: bool = False
     is_continual: bool = False
+    has_local_policy: bool = False
 
 
 @dataclass(frozen=True, eq=False)
@@ -449,6 +453,7 @@ def examine(
             sampling_changed=last.sampling != tried.recipe.sampling,
             service=tried.service,
             is_continual=tried.is_continual,
+            has_local_policy=tried.has_local_policy,
             has_carried=fresh.rows < whole.rows,
         )
         if tried.rescore is not None and _needs_rescoring(options, evidence):

@@ -1,26 +1,124 @@
-"""Keeps the prompts that decide a promotion out of the table: a model that was trained on them would win too often."""
+"""The prompts that decide a promotion. They stay out of the table, since training on them would inflate a win rate.
+
+With daily files, `held-out/DATE.jsonl` keeps each day's held-out rows, and later gates use them too.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import heapq
+from collections.abc import Collection, Iterable, Iterator
+from itertools import chain, islice
 
-from rayflow.config.refresh import RefreshConfig
+from rayflow.config import PromptSource
+from rayflow.config.refresh import INITIAL_DAY, RefreshConfig, for_date
+from rayflow.core.ids import prompt_id
 from rayflow.core.rows import Failure, Prompt
+from rayflow.errors import DataError
+from rayflow.refresh.corrections import with_first_template
+from rayflow.refresh.days import Days, has_prompts
+from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.table.recipe import TODO_LAYOUT
+from rayflow.refresh.todo import line, read_back
 from rayflow.sources.dedup import normalized
 from rayflow.sources.read import read
+from rayflow.storage.artifact import fingerprint
+from rayflow.storage.files import replacing
+from rayflow.storage.paths import Place, names_in
 
-HELD_OUT = "in prompts.evaluation"
+HELD_OUT, DELETED = "in prompts.evaluation", "deleted from the table"
 
 
-def without_held_out(rows: Iterable[Prompt | Failure], config: RefreshConfig) -> Iterator[Prompt | Failure]:
-    """The rows; with `refresh.promote`, a held-out prompt is a `Failure`. Case and white space do not count."""
-    source = config.prompts.evaluation
-    if config.refresh.promote is None or source is None:
-        yield from rows
-        return
-    held_out = {normalized(row.text) for row in read(source, Prompt) if isinstance(row, Prompt)}
+def text_key(row: Prompt) -> str:
+    """The same for a prompt in any case and spacing."""
+    return prompt_id(normalized(row.text), ())
+
+
+def without_held_out(
+    rows: Iterable[Prompt | Failure], config: RefreshConfig, folder: RefreshFolder, kept: Collection[str]
+) -> Iterator[Prompt | Failure]:
+    """The rows, with a `Failure` in place of each held-out or deleted prompt. The ids in `kept` are never held out."""
+    source, reasons = config.prompts.evaluation, dict[str, str]()
+    if config.refresh.promote is not None and source is not None:
+        earlier = (row for day in stored_days(folder) for row in read_back(day_file(folder, day)))
+        reasons = dict.fromkeys(map(text_key, chain(_usable(source), earlier)), HELD_OUT)
+    reasons |= dict.fromkeys(folder.deleted_keys(), DELETED)
     for row in rows:
-        if isinstance(row, Prompt) and normalized(row.text) in held_out:
-            yield Failure(prompt_id=row.prompt_id, reason=HELD_OUT, detail=source.name)
-        else:
+        reason = reasons.get(text_key(row)) if reasons and isinstance(row, Prompt) else None
+        if reason is None or (reason == HELD_OUT and row.prompt_id in kept):
             yield row
+        else:
+            yield Failure(prompt_id=row.prompt_id, reason=reason, detail=config.prompts.train.name)
+
+
+def store_held_out(
+    config: RefreshConfig, folder: RefreshFolder, days: Days, table: Iterable[Prompt]
+) -> list[str]:
+    """Keep the held-out rows of the days that a night reads, and of earlier days that have no copy yet.
+
+    A prompt that is in the `table` has trained, and is skipped. Returns a warning for each unreadable file.
+    """
+    excluded, warnings = {*map(text_key, table), *folder.deleted_keys()}, []
+    uncopied = {INITIAL_DAY, *folder.finished_days()}.difference(stored_days(folder))
+    configs = {day: with_first_template(config, folder, day) for day in uncopied} | days.configs
+    folder.held_out.mkdir(exist_ok=True)
+    for day, own in configs.items():
+        source = for_date(own, day).prompts.evaluation
+        assert source is not None
+        try:
+            if has_prompts(source):
+                write_rows(day_file(folder, day), (r for r in _usable(source) if text_key(r) not in excluded))
+            elif day in days.sources and source.name == days.sources[day].name:
+                write_rows(day_file(folder, day), ())
+        except DataError as error:
+            warnings.append(f"The held-out rows of {day} cannot be read. {error}")
+    return warnings
+
+
+def with_held_out_pool(config: RefreshConfig, folder: RefreshFolder, version: int) -> RefreshConfig:
+    """The configuration that evaluates a version's model on its day's held-out rows, and on earlier ones."""
+    assert config.refresh.promote is not None
+    discarded = {day for each in folder.discarded().values() for day in each["days"] if not folder.day(day)}
+    last = max(record.date for record in folder.records() if record.version <= version)
+    days = [day for day in stored_days(folder)[::-1] if day <= last and day not in discarded]
+    if not days:
+        return config
+    seen, bound = set[str](), config.refresh.promote.max_held_out
+    rows = list(_unseen(folder, days[:1], seen))
+    # Half are the newest, so that a new topic counts at once. The others are a sample that changes slowly.
+    earlier = _unseen(folder, days[1:], seen)
+    rows += islice(earlier, bound // 2)
+    rows += heapq.nsmallest(bound - bound // 2, earlier, key=lambda row: row.prompt_id)
+    if not rows:
+        return config
+    path = folder.pool(version) / f"held-out-{fingerprint({'rows': list(map(line, rows))})[:8]}.jsonl"
+    if not path.exists():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_rows(path, rows)
+    source = PromptSource.model_validate({"path": str(path), "layout": {"kind": TODO_LAYOUT}, "chat": False})
+    return config.model_copy(update={"prompts": config.prompts.model_copy(update={"evaluation": source})})
+
+
+def stored_days(folder: RefreshFolder) -> list[str]:
+    """In order."""
+    return sorted(name.removesuffix(".jsonl") for name in names_in(folder.held_out) if name[0].isdigit())
+
+
+def day_file(folder: RefreshFolder, day: str) -> Place:
+    return folder.held_out / f"{day}.jsonl"
+
+
+def write_rows(path: Place, rows: Iterable[Prompt]) -> None:
+    with replacing(path) as pending, pending.open("w", encoding="utf-8") as file:
+        file.writelines(map(line, rows))
+
+
+def _usable(source: PromptSource) -> Iterator[Prompt]:
+    return (row for row in read(source, Prompt) if isinstance(row, Prompt))
+
+
+def _unseen(folder: RefreshFolder, days: list[str], seen: set[str]) -> Iterator[Prompt]:
+    for day in days:
+        for row in read_back(day_file(folder, day)):
+            if row.prompt_id not in seen:
+                seen.add(row.prompt_id)
+                yield row

@@ -28,6 +28,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.refresh.table.examples import stored_example
 from rayflow.rewards.base import RewardNeeds, reward_needs
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.paths import Place
@@ -105,6 +106,14 @@ def settings_of(plan: Plan) -> dict[str, dict[str, Any]]:
             found[name].pop("poor_ties", None)
         return found
 
+    if isinstance(plan.config, RunConfig) and not plan.config.selects:
+        encoding = {"sample": plan.stages["encode"].identity()}
+        return {
+            "policy": _GIVEN,
+            "sampling": encoding,
+            "reward": {},
+            "selection": {"source": plan.config.source},
+        }
     sample = plan.stages["sample"]
     # An endpoint's model has no weights here.
     content = model_digest(sample.model) if sample.models else sample.engine_options.identity()
@@ -138,7 +147,8 @@ def content_of(prompt: Prompt) -> str:
     episodes = (
         {"episodes": [each.to_dict() for each in found]} if (found := episodes_of(prompt.metadata)) else {}
     )
-    return fingerprint({"prompt": prompt.prompt_id, "target": prompt.target, **episodes})
+    example = {"example": stored} if (stored := stored_example(prompt)) else {}
+    return fingerprint({"prompt": prompt.prompt_id, "target": prompt.target, **episodes, **example})
 
 
 def needs_of_reward(config: RefreshConfig) -> RewardNeeds:
@@ -176,6 +186,8 @@ def data_plan(config: RefreshConfig, folder: Place, todo: Place) -> Plan:
 
 
 def _data_steps(plan: Plan) -> tuple[tuple[Stage, ...], ...]:
+    if "encode" in plan.stages:
+        return (plan.stages["prompts"],), (plan.stages["encode"],)
     last = next(i for i, step in enumerate(plan.steps) if step[-1].name == STAGES[-1])
     return plan.steps[: last + 1]
 
@@ -214,6 +226,7 @@ def run_config(config: RefreshConfig, folder: Place, settings: dict, todo: Place
     data["prompts"] = {
         "train": {"path": str(todo), "layout": {"kind": TODO_LAYOUT}, "chat": internal_chat(folder)}
     }
+    data |= {} if config.selects else {"score": "needed"}
     data["train"]["choose"] = None
     data["evaluate"]["benchmarks"] = []  # their questions were left out when the prompts were chosen
     data["sample"]["logprobs"] = "always"  # the table has a column of them

@@ -19,12 +19,14 @@ from rayflow.errors import ArtifactError, ConfigError
 from rayflow.evaluation.verdict import Outcome
 from rayflow.models.resolve import ADAPTER, CHECKSUMS, base_of, damaged_files, file_of, is_hub_id
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.stored import open_any, open_plan
+from rayflow.pipeline.plans.stored import open_any, open_plan, served_run
 from rayflow.pipeline.run_dir import best_round, last_round, run_name, stored_choice, stored_config
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import pair_schema, trl_rows
 from rayflow.refresh.commands import chosen_version
 from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.model.serving import required_pointer
+from rayflow.refresh.retention import ERASED
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.export import export
 from rayflow.report.data_set import CARD, write_data_set
@@ -35,7 +37,7 @@ from rayflow.sources.layouts.fields import SCORES
 from rayflow.storage.artifact import remedy
 from rayflow.storage.bounded_yaml import BoundedLoader
 from rayflow.storage.files import read_json, sha256_of, write_json
-from rayflow.storage.paths import Place, local
+from rayflow.storage.paths import Place, as_place, local
 
 
 @dataclass(frozen=True)
@@ -46,6 +48,7 @@ class Wishes:
     version: int | None = None
     license: str | None = None
     base_model: str | None = None
+    model: bool = False
 
 
 @dataclass(frozen=True)
@@ -84,6 +87,12 @@ def contents_of(folder: Place, wishes: Wishes, scratch: Path) -> Contents:
     """
     if wishes.base_model is not None and not is_hub_id(wishes.base_model):
         raise ConfigError(f"--base-model {wishes.base_model} is not a Hub id: write ORG/NAME.")
+    if wishes.model and (wishes.preferences or wishes.version is not None):
+        raise ConfigError("--model publishes the model in service: remove --preferences and --version.")
+    if RefreshFolder.is_one(folder) and wishes.model:
+        refresh = RefreshFolder.open(folder)
+        required_pointer(refresh)
+        return replace(contents_of(served_run(refresh.root), wishes, scratch), name=refresh.name)
     if RefreshFolder.is_one(folder):
         return _table(RefreshFolder.open(folder), wishes, scratch / "table")
     if wishes.version is not None:
@@ -110,7 +119,8 @@ def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:
     if not isinstance(config, RunConfig | RewardConfig):
         raise ConfigError(f"{config.root} is an evaluation, which trains no model. Name the run.")
     plan.artifacts["train"].manifest()
-    kind_of(config).report(plan)  # the card is written with the report
+    if not (config.root / ERASED).exists():
+        kind_of(config).report(plan)  # the card is written with the report
     stored = plan.artifacts["train"].folder / "model"
     folder = local(stored)
     if damaged := damaged_files(folder, remembered=False) if (folder / CHECKSUMS).exists() else [CHECKSUMS]:
@@ -135,7 +145,13 @@ def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:
 def _first_model(config: RunConfig | RewardConfig) -> str:
     """What the job began with: a later round's own model is the round's before."""
     is_round = config.name.startswith("round-") and "/" in run_name(config.root)
-    return stored_config(config.root.with_name("round-1"), RunConfig).model if is_round else config.model
+    if is_round:
+        return stored_config(config.root.with_name("round-1"), RunConfig).model
+    if not (isinstance(config, RunConfig) and RefreshFolder.is_one(config.root.parent)):
+        return config.model
+    model = config.evaluate.original_model or config.model
+    run = as_place(model).parent.parent
+    return _first_model(stored_config(run, RunConfig)) if (run / "run.json").is_file() else model
 
 
 def _named_on_hub(base: str) -> dict[str, str | None]:
@@ -191,10 +207,11 @@ def _data_set(name: str, config: RunConfig | None, wishes: Wishes, folder: Path)
     header, text = _card_parts(folder / CARD)
     files = {f"data/{path.name}": path for path in sorted((folder / "data").iterdir())}
     header["license"] = wishes.license
+    unit = "pairs" if "dpo" in header["tags"] else "completions"
     if config is not None:
         header["source_datasets"] = _on_hub(config.prompts.train)
         facts = {
-            "Pairs": f"{header['dataset_info']['splits'][0]['num_examples']:,}",
+            unit.title(): f"{header['dataset_info']['splits'][0]['num_examples']:,}",
             "Prompts": data_name(config.prompts.train),
             "Responses by": wishes.base_model or _public_name(config.sample.model or config.model),
             "Candidates": f"{config.sample.num_candidates} for each prompt, at temperature {config.sample.temperature}",
@@ -202,7 +219,11 @@ def _data_set(name: str, config: RunConfig | None, wishes: Wishes, folder: Path)
             "Method": " x ".join(title_of(part) for part in (config.select, config.pair) if part),
             "Seed": config.seed,
         }
-        if config.source == "given":
+        if not config.selects:
+            facts = {key: facts[key] for key in (unit.title(), "Prompts")} | {
+                "Responses by": "the source dataset"
+            }
+        elif config.source == "given":
             del facts["Candidates"]
             facts["Responses by"] = "the source dataset"
             facts["Reward"] = _reward(config.reward) if config.reward else "the source dataset's"
@@ -217,13 +238,14 @@ def _data_set(name: str, config: RunConfig | None, wishes: Wishes, folder: Path)
         text += "\n| | |\n|---|---|\n" + "".join(
             f"| {key} | {escape_markdown(value)} |\n" for key, value in facts.items()
         )
-    is_model_labelled = config is not None and config.reward is not None
-    text += "\nNo person has labelled these pairs. " if is_model_labelled else "\n"
-    text += (
-        "`score_chosen` and `score_rejected` are the reward's scores, "
-        'where it gave any; a response whose `finish_reason` is "length" was truncated.'
-    )
-    usage = 'from datasets import load_dataset\n\npairs = load_dataset(REPO, split="train")'
+    is_model_labelled = config is not None and config.reward is not None and config.source == "sampled"
+    text += f"\nNo person has labelled these {unit}. " if is_model_labelled else "\n"
+    if unit == "pairs":
+        text += (
+            "`score_chosen` and `score_rejected` are the reward's scores, "
+            'where it gave any; a response whose `finish_reason` is "length" was truncated.'
+        )
+    usage = f'from datasets import load_dataset\n\n{unit} = load_dataset(REPO, split="train")'
     return Contents("dataset", name, files, header, text, usage)
 
 

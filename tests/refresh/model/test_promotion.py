@@ -144,7 +144,7 @@ GUARD = {"max_guard_rise": "more responses fail"}
     ("settings", "win_rate", "damage", "reason"),
     [
         ({}, 0.7, {}, None),
-        ({}, 0.56, {}, "may be chance. To allow that, set refresh.promote.min_win_rate below 0.5"),
+        ({}, 0.56, {}, "to confirm. To allow that, set refresh.promote.min_win_rate below 0.5"),
         ({"min_win_rate": 0.45}, 0.56, {}, None),
         ({"min_win_rate": 0.45}, 0.2, {}, "above 45.0%"),
         ({"min_win_rate": 0}, 0.0, {}, None),
@@ -276,10 +276,20 @@ def test_a_rollback_deploys_and_the_bad_models_rows_are_sampled_again(loop: Loop
     assert loop.todo() == {"policy": 3} and loop.policies() == [7, 20]
     with pytest.raises(ConfigError, match="never been in service"):
         rollback_model(loop.root.root, 3)
-    with pytest.raises(ConfigError, match="--rollback-model --version 0"):
-        loop.night(4, [], "model=other")
     rollback_model(loop.root.root, 0, deploys=False)
-    assert loop.night(4, [], "model=other").model_in_service == "other" and loop.deployed() == [1, 2, 1, 0]
+    assert loop.night(4, [], "model=other").model_in_service == "fake" and loop.deployed() == [1, 2, 1, 0]
+
+
+@pytest.mark.long
+def test_a_new_base_model_is_trained_on_all_rows_and_must_beat_the_served_model(loop: Loop) -> None:
+    served, loop.win_rate = model_in_service(loop.root.root), 0.5
+    assert loop.night(1, [], "model=other").model.status == "held_back" and loop.deployed() == [1]
+    loop.win_rate = 0.8
+    entry = loop.night(2, range(20, 24), "model=other")
+    assert loop.trained[1:] == [("other", served)] * 2 and entry.model.training.num_rows == 24
+    assert loop.night(3, range(24, 26), "model=other").model.training.num_rows == 4
+    assert loop.trained[-1] == (entry.model_in_service,) * 2 and loop.deployed() == [1, 3, 4]
+    assert rollback_model(loop.root.root, 1).model_in_service == served
 
 
 def test_a_rollback_holds_until_a_person_lifts_it(loop: Loop) -> None:

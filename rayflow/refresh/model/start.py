@@ -1,0 +1,29 @@
+"""A refresh's `model` may be the directory of a run. The number of its train stage depends on the run's settings."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from rayflow.config.refresh import RefreshConfig
+from rayflow.errors import ConfigError
+from rayflow.evaluation.verdict import Outcome
+from rayflow.models.resolve import resolve_model
+from rayflow.pipeline.plans.evaluation import trained_by
+from rayflow.pipeline.run_dir import begun_configs, best_round, stored_choice
+from rayflow.storage.paths import as_place
+
+
+def with_trained_model(config: RefreshConfig, warn: Callable[[str], None]) -> RefreshConfig:
+    """The configuration with the run's model in place of the run."""
+    place = as_place(resolve_model(config.model)).absolute()
+    if not begun_configs(place):
+        if "/" in config.model and place.parent == config.root.parent and not place.exists():
+            raise ConfigError(
+                f"model: the run {config.model} does not exist yet. Train it first with `rayflow run`, or set model "
+                "to the model that the nights start from."
+            )
+        return config
+    run = best_round(place)
+    if stored_choice(run).get("verdict") == Outcome.WORSE and not config.root.exists():
+        warn(f"Warning: the nights start from the model of {config.model}, whose verdict is 'worse'.")
+    return config.model_copy(update={"model": str(trained_by(run))})

@@ -1,0 +1,28 @@
+"""What `night.yaml` takes from a project's `run.yaml`."""
+
+from __future__ import annotations
+
+from pathlib import PurePath
+from typing import Any
+
+from rayflow.sources.files.suffixes import FORMS, PACKED
+
+_VERIFIED = ("math", "code", "exact", "choice", "json_schema", "json_fields", "tool_call", "by_task", "chain")
+
+
+def night_values(run: dict[str, Any]) -> dict[str, Any]:
+    """The variables of the template."""
+    prompts, reward = run["prompts"], run.get("reward")
+    train, is_split = prompts["train"], "evaluation_fraction" in prompts
+    suffix = "".join(each for each in PurePath(train["path"]).suffixes if each.lower() in (*FORMS, *PACKED))
+    # They describe the first dataset, and would skip rows of a daily file. A workbook keeps its sheet.
+    unset = [key for key in ("hash_range", "limit", *(() if suffix else ("split",))) if key in train]
+    return {
+        "name": run["name"],
+        "daily_path": "days/{date}" + (suffix or ".jsonl"),
+        "unset": unset,
+        "is_verified": "source" not in run and reward is not None and reward["kind"] in _VERIFIED,
+        "can_compare": reward is not None,
+        "initial_data": train["path"] if is_split and not unset else None,
+        "held_out": "the held-out rows of all days" if is_split else "the evaluation prompts of run.yaml",
+    }
