@@ -7,7 +7,8 @@ from typing import Any
 
 ROOT = Path(__file__).parents[1]
 NAVIGATION = {
-    "Start": """rayflow/ARCHITECTURE jobs/README jobs/choosing jobs/serving jobs/from_trl_and_verl rayflow/pipeline/TROUBLESHOOTING""",
+    "Start": """rayflow/ARCHITECTURE jobs/README rayflow/starts/README jobs/choosing rayflow/generation/README
+        jobs/serving jobs/from_trl_and_verl rayflow/pipeline/TROUBLESHOOTING""",
     "Bring data and a model": """rayflow/sources/README rayflow/sources/given rayflow/models/README
         rayflow/models/chat/README rayflow/engines/README rayflow/endpoints/README""",
     "Score responses": """rayflow/rewards/README rayflow/rewards/verifiers/README rayflow/rewards/verifiers/code
@@ -20,7 +21,8 @@ NAVIGATION = {
         rayflow/study/README""",
     "Scale": """cluster/README cluster/gpus rayflow/pipeline/CAPACITY cluster/submit cluster/kubernetes cluster/images
         cluster/slurm cluster/monitoring cluster/security rayflow/storage/README""",
-    "Run every night": """rayflow/refresh/README rayflow/refresh/continual rayflow/schedule/README rayflow/notifications/README""",
+    "Run every night": """rayflow/refresh/README rayflow/refresh/data rayflow/refresh/continual
+        rayflow/schedule/README rayflow/notifications/README""",
     "Reference": """rayflow/config/README rayflow/config/REFERENCE rayflow/python rayflow/UPGRADING""",
     "Evidence": """jobs/studies/README jobs/studies/*/README tests/benchmarks/README""",
     "Contribute": """tests/README tests/public_data""",

@@ -25,8 +25,8 @@ from typing import TYPE_CHECKING
 
 from rayflow.api import Run, open, rejection_sample, run, score
 from rayflow.errors import RayflowError
+from rayflow.generation.api import generate
 from rayflow.submission import SubmittedJob, submit
-from rayflow.tools.generate.api import generate
 
 if TYPE_CHECKING:
     from rayflow.refresh.api import refresh

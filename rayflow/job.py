@@ -19,7 +19,7 @@ from rayflow.config.generate import GenerateConfig
 from rayflow.config.job_kinds import kind_of
 from rayflow.config.reward import RewardConfig
 from rayflow.core.formatting import verbatim
-from rayflow.errors import ConfigError
+from rayflow.errors import ArtifactError, ConfigError
 from rayflow.evaluation.verdict import Outcome
 from rayflow.notifications.announce import Announcement, announced
 from rayflow.notifications.event import Event, Subject
@@ -237,7 +237,13 @@ def _say_name(plan: Plan, console: Console) -> None:
 
 def write_report(folder: Place, console: Console) -> None:
     """Write the report of a run, a reward model's training or an evaluation, finished or not."""
-    _report(open_any(folder), console)
+    plan = open_any(folder)
+    if isinstance(plan.config, GenerateConfig):
+        raise ArtifactError(
+            f"{folder} holds a generation, which has no report. To write {plan.config.output} again, over any edits: "
+            f"rayflow generate {folder}"
+        )
+    _report(plan, console)
 
 
 def _report(plan: Plan, console: Console) -> tuple[Place, str]:

@@ -32,7 +32,7 @@ def test_a_job_is_submitted_with_more_samplers_and_then_scheduled(tiny_model, tm
     Path("night.yaml").write_text(block("yaml", "# night.yaml"))
     pools = block("yaml", "one vLLM engine each").replace("num_gpus: 1", "num_gpus: 0")
     settings = yaml.safe_load(pools.replace(": 16", ": 2").replace(": 8", ": 1")) | {
-        "name": "mine",
+        "name": "tickets",
         "model": tiny_model,
         "prompts": {"train": {"path": "prompts.jsonl"}, "evaluation": {"path": "held.jsonl"}},
         "sample": {"engine": "fake", "num_candidates": 16, "max_tokens": 64},
@@ -51,7 +51,7 @@ def test_a_job_is_submitted_with_more_samplers_and_then_scheduled(tiny_model, tm
 
         done = typed(block("bash", "submit run.yaml --address"), "--python", sys.executable)
         assert done.returncode == 0, done.stdout + done.stderr
-        assert list(Path("runs/mine").glob("*-train/model/*.safetensors"))
+        assert list(Path("runs/tickets").glob("*-train/model/*.safetensors"))
 
         refresh, schedule, _ = block("bash", "refresh night.yaml").splitlines()
         done = typed(refresh, "--set", "compute.runner=local")

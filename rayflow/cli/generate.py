@@ -24,7 +24,7 @@ def generate(
     ],
     data: Annotated[str | None, typer.Option(metavar="DATASET", help="The table of new rows.")] = None,
     output: Annotated[
-        str | None, typer.Option(metavar="FILE", help="A .csv, .jsonl or .parquet file.")
+        str | None, typer.Option(metavar="FILE", help="A .csv, .jsonl, .parquet or .xlsx file.")
     ] = None,
     set_: Overrides = None,
     save_config: Annotated[
@@ -39,8 +39,8 @@ def generate(
     It uses the training's template and system message, and greedy decoding. Run it again to resume.
     """
     from rayflow import job
+    from rayflow.generation.settings import generation_config
     from rayflow.storage.files import replacing
-    from rayflow.tools.generate.settings import generation_config
 
     config = generation_config(source, data, output, set_ or [], console)
     if save_config is None:

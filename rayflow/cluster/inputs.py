@@ -16,6 +16,7 @@ from pydantic import BaseModel
 from rayflow.config import PromptSource
 from rayflow.config.benchmarks import BenchmarkOptions
 from rayflow.errors import DataError
+from rayflow.sources.files.delta import delta_version
 from rayflow.sources.files.hub import is_on_hub
 from rayflow.sources.files.locate import data_files
 from rayflow.storage.bundled import provided
@@ -75,6 +76,13 @@ class Inputs:
         if any(path.is_relative_to(Path(each).expanduser().absolute()) for each in self.shared):
             self.elsewhere.append(f"data {path}")
             return str(path)
+        if delta_version(own.path, own.revision):
+            if is_daily:
+                raise DataError(
+                    f"'{own.path}' is in a Delta table. Put it where the nodes can read it, and pass --shared."
+                )
+            (copy,) = self._counted(keys, source)
+            return self.add_files(copy, [copy])
         if not is_daily:
             return self.add_files(path, self._counted(keys, source))
         if (path, source.split) in self._daily:  # both sides of a split must keep one path

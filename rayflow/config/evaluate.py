@@ -112,7 +112,9 @@ class DrawOptions(SamplingOptions):
     def is_plain(self) -> bool:
         """Whether responses follow the policy itself, neither tempered nor truncated."""
         whole = self.top_k == 0 and self.top_p == 1 and self.min_p == 0 and self.min_tokens == 0
-        return self.temperature == 1 and whole and self.repetition_penalty == 1
+        return (
+            self.temperature == 1 and whole and self.repetition_penalty == 1 and not self.structured_outputs
+        )
 
 
 class DivergenceOptions(Options):

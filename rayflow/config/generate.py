@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from pydantic import Field, model_validator
+from typing import Annotated, Any
+
+from pydantic import Field, field_validator, model_validator
 
 from rayflow.config.run import ChatBlock, ComputeOptions, JobConfig, check_engine, check_room
+from rayflow.core.compatibility import Earlier
 from rayflow.core.options import EngineOptions, RewardOptions
 from rayflow.engines.base import SamplingOptions, is_endpoint
+from rayflow.evaluation.answer_format import AnswerFormat
 from rayflow.models.chat.template import ChatOptions
 from rayflow.sources.options import PromptSource
 
-OUTPUT_SUFFIXES = (".csv", ".jsonl", ".parquet")
+OUTPUT_SUFFIXES = (".csv", ".jsonl", ".parquet", ".xlsx")
+_SHARD_SIZE = 256
 
 
 class DecodingOptions(SamplingOptions):
@@ -32,9 +37,11 @@ class GenerateConfig(JobConfig):
     Attributes:
         model: the model that responds: a Hub id, or a directory on disk or in a bucket.
         prompts: the table.
-        output: the file to write, on disk or in a bucket: .csv, .jsonl or .parquet.
+        output: the file to write, on disk or in a bucket: .csv, .jsonl, .parquet or .xlsx.
         column: the name of the added column, and the prefix of the other added columns.
         best: keep only the candidate with the highest reward.
+        confidence: add each response's probability under the model, from 0 to 1.
+        expect: the valid responses. A trained model brings its own; null accepts any response that is not empty.
         reward: scores the candidates, with `best`.
         max_failed_fraction: a stage stops if more than this fraction of its rows fail.
     """
@@ -45,9 +52,16 @@ class GenerateConfig(JobConfig):
     sample: DecodingOptions = DecodingOptions()
     chat: ChatBlock = ChatOptions()
     best: bool = False
+    confidence: Annotated[bool, Earlier(absent=False)] = False
+    expect: Annotated[AnswerFormat | None, Earlier(absent=None)] = None
     reward: RewardOptions = Field(default=None, validate_default=True)
     max_failed_fraction: float = Field(default=1.0, ge=0, le=1)
-    compute: ComputeOptions = ComputeOptions(shard_size=256)
+    compute: ComputeOptions = ComputeOptions(shard_size=_SHARD_SIZE)
+
+    @field_validator("compute", mode="before")
+    @classmethod
+    def _with_large_shards(cls, value: Any) -> Any:
+        return {"shard_size": _SHARD_SIZE, **value} if isinstance(value, dict) else value
 
     @model_validator(mode="after")
     def _fits(self) -> GenerateConfig:
@@ -75,7 +89,17 @@ class GenerateConfig(JobConfig):
         return (self.prompts.model_copy(update={"assistant_turns": "last"}),)
 
     @property
+    def response_columns(self) -> list[str]:
+        further = () if self.best else range(2, self.sample.num_candidates + 1)
+        return [self.column, *(f"{self.column}_{each}" for each in further)]
+
+    @property
+    def number_columns(self) -> list[str]:
+        """The best response's reward, and the confidences."""
+        confidences = [f"{name}_confidence" for name in self.response_columns if self.confidence]
+        return [f"{self.column}_reward", *confidences] if self.best else confidences
+
+    @property
     def added_columns(self) -> list[str]:
-        """The responses, the best one's reward, and last why a row has none or a truncated one."""
-        further = ["reward"] if self.best else range(2, self.sample.num_candidates + 1)
-        return [self.column, *(f"{self.column}_{each}" for each in (*further, "error"))]
+        """The last one says why a row has no response, or what is wrong with it."""
+        return [*self.response_columns, *self.number_columns, f"{self.column}_error"]

@@ -643,6 +643,10 @@ class RunConfig(JobConfig):
                 "reference.source 'sampler' needs the policy's own samples, and sample.sources or an endpoint answers: "
                 "set reference.source: recompute"
             )
+        if self.sample.structured_outputs is not None:
+            raise ValueError(
+                "sample.structured_outputs changes the sampler's log-probabilities: set reference.source: recompute"
+            )
         if self.sample.weaker_model is not None:
             raise ValueError(
                 "reference.source 'sampler' needs one sampling policy, and sample.weaker_model is another: set "

@@ -23,7 +23,16 @@ from rayflow.engines.base import SamplingOptions, endpoint_model, is_endpoint
 POLICY = "policy"
 """The default name of the source that is the run's own model."""
 
-PARAMETERS = ("temperature", "top_k", "top_p", "min_tokens", "min_p", "repetition_penalty", "stop")
+PARAMETERS = (
+    "temperature",
+    "top_k",
+    "top_p",
+    "min_tokens",
+    "min_p",
+    "repetition_penalty",
+    "stop",
+    "structured_outputs",
+)
 """The sampling parameters that an endpoint is sent only if the user has set them."""
 
 ThoughtsMode = Literal["auto", "keep", "drop"]
@@ -229,7 +238,7 @@ class SampleOptions(SamplingOptions):
             engine=source.engine or self.engine,
             model=source.model,
             sampling=sampling,
-            parameters={name: value for name, value in values.items() if value != []},
+            parameters={name: value for name, value in values.items() if value not in ([], None)},
             thoughts=source.thoughts or self.thoughts,
             template_kwargs=source.template_kwargs,
         )

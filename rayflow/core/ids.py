@@ -10,6 +10,8 @@ from typing import Any
 
 from rayflow.core.rows import Message
 
+_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
+
 
 def prompt_id(
     prompt: str | None, messages: tuple[Message, ...] | list[Message], responses: tuple[str, ...] = ()
@@ -44,7 +46,7 @@ def labelled_id(example_id: str, pairs: Iterable[Sequence[int]], scores: Iterabl
 
 
 def _hashed(content: Any) -> str:
-    canonical = json.dumps(content, ensure_ascii=False, separators=(",", ":"))
+    canonical = _encode(content)
     return hashlib.sha256(canonical.encode()).hexdigest()[:16]
 
 

@@ -20,6 +20,7 @@ from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions, Options, declared, setting
 from rayflow.core.registry import resolve
 from rayflow.endpoints.estimate import Calls
+from rayflow.engines.structured import StructuredOutputs
 from rayflow.errors import ConfigError, DataError
 from rayflow.models.chat.tool_calls import CallFormat
 
@@ -39,6 +40,7 @@ class SamplingOptions(Options):
             and multiplies them otherwise; 1 changes nothing.
         stop: texts that end a response where one appears, as its EOS does. Its tokens stay, for the policy has said
             them and learns from them; the response's text ends before it.
+        structured_outputs: constrain every response to some choices, a JSON Schema or a regular expression.
     """
 
     num_candidates: int = Field(default=64, gt=0)
@@ -54,6 +56,7 @@ class SamplingOptions(Options):
         BeforeValidator(lambda value: (value,) if isinstance(value, str) else value),
         Earlier(absent=[]),
     ] = ()
+    structured_outputs: Annotated[StructuredOutputs | None, Earlier(absent=None)] = None
 
     @model_validator(mode="after")
     def _can_reach_min_tokens(self) -> SamplingOptions:
@@ -63,6 +66,8 @@ class SamplingOptions(Options):
             )
         if self.min_tokens and self.stop:
             raise ValueError("a stop string can end a response before min_tokens: remove one of the two")
+        if self.structured_outputs and (self.min_tokens or self.stop):
+            raise ValueError("structured_outputs decides where a response ends: remove min_tokens and stop")
         return self
 
     def with_stop(self, stop: Sequence[str]) -> SamplingOptions:
@@ -210,6 +215,7 @@ class EngineNeeds:
         load_model: an optional coroutine method. It takes another model, as `setup` does, into the running engine and
             wakes it. False means that the engine cannot: it is then closed, and a new one is started.
         sleep: an optional coroutine method. It frees the engine's GPU memory until `load_model`; False if it cannot.
+        structured_outputs: a class attribute: it applies `SamplingOptions.structured_outputs`.
         endpoint: a class attribute: it is an `EndpointEngine`.
         model: an endpoint's model.
         api: of an endpoint: "chat" takes messages, "completions" plain text; None takes both.
@@ -226,6 +232,7 @@ class EngineNeeds:
     stay_resident: Callable[[], None] | None = None
     load_model: Callable[[str], Awaitable[bool]] | None = None
     sleep: Callable[[], Awaitable[bool]] | None = None
+    structured_outputs: bool = False
     endpoint: bool = False
     model: str = setting("")
     api: str | None = setting(None)

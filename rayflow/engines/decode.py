@@ -20,6 +20,7 @@ import torch
 from torch import Tensor
 
 from rayflow.engines.base import SamplingOptions
+from rayflow.engines.structured import GrammarMask
 from rayflow.errors import DataError, ModelError
 from rayflow.runtime.activity import count_step
 
@@ -81,6 +82,7 @@ class Decoder:
         uniforms: Tensor,
         sampling: SamplingOptions,
         stops: Stops | None = None,
+        grammar: GrammarMask | None = None,
     ) -> Decoded:
         """One response for every row.
 
@@ -90,6 +92,7 @@ class Decoder:
             uniforms: [b, R] float64 in [0, 1), R = max_tokens: what each token of each row is drawn with.
             sampling: how.
             stops: finds `sampling.stop`; None where there is none.
+            grammar: applies `sampling.structured_outputs`. As in vLLM, the log-probabilities are those after it.
 
         Raises:
             DataError: the model's output is not finite.
@@ -107,12 +110,16 @@ class Decoder:
         logits, mask, rows = logits[owners], mask[owners], torch.arange(len(owners), device=device)
         for step in range(sampling.max_tokens):
             banned = self._eos if step < sampling.min_tokens else None
+            if grammar is not None:
+                grammar.apply(logits, rows)
             token, logprob = draw(
                 logits, uniforms[rows, step], sampling, None if seen is None else seen[rows], banned
             )
             tokens[rows, step], logprobs[rows, step], lengths[rows] = token, logprob, step + 1
             if seen is not None:
                 seen[rows, token] = True
+            if grammar is not None:
+                grammar.advance(token, rows)
             stopped = torch.isin(token, self._eos)
             if stops is not None:
                 stopped |= stops(tokens[rows, : step + 1])

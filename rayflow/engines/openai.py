@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from rayflow.endpoints.client import Endpoint
@@ -11,6 +12,7 @@ from rayflow.endpoints.estimate import Calls, estimate_tokens
 from rayflow.endpoints.options import EndpointOptions
 from rayflow.endpoints.protocol import Answer, Request
 from rayflow.engines.base import TextRequest, TextResponse
+from rayflow.engines.structured import StructuredOutputs
 from rayflow.errors import DataError, RewardError
 from rayflow.models.chat.tool_calls import MalformedCallError, ParsedTurn, call_of
 
@@ -25,6 +27,7 @@ class OpenAiEngine:
 
     endpoint = True
     local_weights = False
+    structured_outputs = True
 
     def __init__(self, options: Config) -> None:
         self.options = options
@@ -42,6 +45,9 @@ class OpenAiEngine:
     async def complete(self, request: TextRequest) -> Sequence[TextResponse]:
         """See `EndpointEngine.complete`."""
         assert self._client is not None
+        parameters = dict(request.parameters)
+        given = parameters.pop("structured_outputs", None)
+        outputs = StructuredOutputs(**given) if given else None
         asked = Request(
             messages=request.messages,
             prompt=request.prompt,
@@ -49,13 +55,13 @@ class OpenAiEngine:
             n=request.num_candidates,
             seed=request.seed,
             max_tokens=request.max_tokens,
-            parameters=request.parameters,
+            parameters=parameters | (_constraint(outputs) if outputs else {}),
         )
         try:
             answers = await self._client.complete(asked)
         except RewardError as error:
             raise DataError(str(error)) from error
-        return [self._response(answer) for answer in answers]
+        return [_checked(self._response(answer), outputs) for answer in answers]
 
     def _response(self, answer: Answer) -> TextResponse:
         thoughts, calls = answer.reasoning.strip(), [_call_text(call) for call in answer.tool_calls]
@@ -79,6 +85,24 @@ class OpenAiEngine:
         """End the client's connections."""
         if self._client is not None:
             self._client.close()
+
+
+def _constraint(outputs: StructuredOutputs) -> dict[str, Any]:
+    """OpenAI's API has a parameter only for JSON. The other one is vLLM's."""
+    if outputs.json is None:
+        return {"structured_outputs": outputs.arguments}
+    return {
+        "response_format": {
+            "type": "json_schema",
+            "json_schema": {"name": "response", "schema": outputs.json},
+        }
+    }
+
+
+def _checked(response: TextResponse, outputs: StructuredOutputs | None) -> TextResponse:
+    if outputs is None or response.missing or response.truncated or outputs.allows(response.text):
+        return response
+    return replace(response, missing="the server ignored structured_outputs")
 
 
 def _call_text(call: Mapping[str, Any]) -> str:

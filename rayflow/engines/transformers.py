@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Literal
 
 import numpy as np
@@ -18,6 +19,7 @@ from pydantic import Field
 
 from rayflow.core.options import KindOptions
 from rayflow.engines.base import Generation, SamplingOptions, before_stop, check_length
+from rayflow.engines.structured import GrammarCompiler, GrammarMask
 from rayflow.errors import DataError, MissingPackageError, ModelError
 from rayflow.models.chat.decoding import ResponseDecoder
 from rayflow.models.chat.tokenizer import read_tokenizer
@@ -76,6 +78,8 @@ class TransformersEngine:
         max_model_len: int | None = None
         max_batch_rows: int = Field(default=128, gt=0)
         trust_remote_code: bool = False
+
+    structured_outputs = True
 
     def __init__(self, options: Config) -> None:
         self.options = options
@@ -208,7 +212,7 @@ class TransformersEngine:
         owners = torch.arange(len(batch)).repeat_interleave(num_rows)
         uniforms = torch.cat([_uniforms(request) for request in batch])
         parts = [
-            self._decoder.decode(prompts, *part, sampling, stops)
+            self._decoder.decode(prompts, *part, sampling, stops, self._mask(sampling, len(part[0])))
             for part in zip(
                 *(each.split(self.options.max_batch_rows) for each in (owners, uniforms)), strict=True
             )
@@ -221,6 +225,16 @@ class TransformersEngine:
             self._collect(request, *(column.numpy() for column in each))
             for request, *each in zip(batch, *columns, strict=True)
         ]
+
+    def _mask(self, sampling: SamplingOptions, num_rows: int) -> GrammarMask | None:
+        outputs = sampling.structured_outputs
+        return None if outputs is None else self._grammars.mask(outputs, num_rows)
+
+    @cached_property
+    def _grammars(self) -> GrammarCompiler:
+        vocabulary = self._model.config.get_text_config().vocab_size
+        stop_token_ids = [each for each in self._responses.stop_token_ids if 0 <= each < vocabulary]
+        return GrammarCompiler(self._tokenizer, vocabulary, stop_token_ids)
 
     def _stops(self, sampling: SamplingOptions) -> Stops | None:
         """What finds the stop strings among the tokens."""

@@ -93,6 +93,7 @@ class VllmEngine:
         extra: dict[str, Any] = {}
 
     optional_logprobs = True
+    structured_outputs = True
 
     def __init__(self, options: Config) -> None:
         self.options = options
@@ -492,8 +493,9 @@ def _params(
 ) -> Any:
     """vLLM's SamplingParams; candidate i draws with seed + i."""
     from vllm import SamplingParams
-    from vllm.sampling_params import RequestOutputKind
+    from vllm.sampling_params import RequestOutputKind, StructuredOutputsParams
 
+    outputs = sampling.structured_outputs
     return SamplingParams(
         # Greedy candidates are identical, and vLLM refuses n > 1 for them: one is computed and repeated.
         n=sampling.num_candidates if sampling.temperature > 0 else 1,
@@ -508,6 +510,7 @@ def _params(
         spaces_between_special_tokens=False,
         max_tokens=sampling.max_tokens,
         min_tokens=sampling.min_tokens,
+        structured_outputs=outputs and StructuredOutputsParams(**outputs.arguments),
         seed=seed,
         logprobs=0 if logprobs else None,  # the drawn token's own, nothing else
         flat_logprobs=True,  # no object for each token

@@ -26,7 +26,7 @@ def build_generation_plan(config: GenerateConfig) -> Plan:
             seed=config.seed,
             pool=compute.sample,
             side="policy",
-            logprobs=0.0,
+            logprobs=float(config.confidence),
             chat=config.chat,
         )
     ]

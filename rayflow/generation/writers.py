@@ -1,49 +1,46 @@
-"""Rows to CSV, JSON Lines or Parquet, a batch at a time."""
+"""Rows to CSV, JSON Lines, Parquet or a workbook, a batch at a time."""
 
 from __future__ import annotations
 
 import codecs
 import csv
 import re
-from collections.abc import Iterable, Iterator
-from itertools import islice
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from rayflow.config import PromptSource
 from rayflow.config.generate import GenerateConfig
 from rayflow.errors import DataError
-from rayflow.sources.files.locate import data_files, read_rows
+from rayflow.generation.columns import InputTable, Row, batches
+from rayflow.generation.workbook import write_workbook
 from rayflow.sources.files.suffixes import form_of
 from rayflow.sources.metadata import json_text
 
-Row = dict[str, Any]
-_BATCH_ROWS = 4096
 _FORMULA = re.compile(r"[\t\r]|\s*(?![-+]\d+([.,]\d+)?\Z)[-+=@\uff0d\uff0b\uff1d\uff20]")
 """What a spreadsheet would run. A signed number is no formula."""
 
 
-def write_table(config: GenerateConfig, rows: Iterable[Row], path: Path) -> None:
+def write_table(config: GenerateConfig, table: InputTable, rows: Iterable[Row], path: Path) -> None:
     """In the format of `config.output`."""
-    if config.output.lower().endswith(".csv"):
-        _write_csv(config, rows, path)
-    elif config.output.lower().endswith(".parquet"):
-        _write_parquet(config, rows, path)
+    name = config.output.lower()
+    if name.endswith(".csv"):
+        _write_csv(config, table, rows, path)
+    elif name.endswith(".parquet"):
+        _write_parquet(config, table, map(table.for_arrow, rows), path)
+    elif name.endswith(".xlsx"):
+        write_workbook([*table.names, *config.added_columns], map(table.typed, rows), path)
     else:
         with path.open("w", encoding="utf-8") as file:
-            file.writelines(json_text(row) + "\n" for row in rows)
+            file.writelines(json_text(table.typed(row)) + "\n" for row in rows)
 
 
-def _write_csv(config: GenerateConfig, rows: Iterable[Row], path: Path) -> None:
-    own, added = (
-        list(dict.fromkeys(name for row in _table(config.prompts) for name in row)),
-        config.added_columns,
-    )
+def _write_csv(config: GenerateConfig, table: InputTable, rows: Iterable[Row], path: Path) -> None:
+    own, added = table.names, config.added_columns
     # Excel reads UTF-8 only after a byte order mark, which other programs take for a part of the first name.
-    encoding = "utf-8-sig" if _is_from_excel(config.prompts) else "utf-8"
+    encoding = "utf-8-sig" if _is_from_excel(table.files[0]) else "utf-8"
     with path.open("w", encoding=encoding, errors="replace", newline="") as file:
         writer = csv.writer(file)
         writer.writerow([*own, *added])
@@ -51,8 +48,7 @@ def _write_csv(config: GenerateConfig, rows: Iterable[Row], path: Path) -> None:
             writer.writerow([*(_flat(row.get(name)) for name in own), *(_inert(row[name]) for name in added)])
 
 
-def _is_from_excel(source: PromptSource) -> bool:
-    first = data_files(source)[0]
+def _is_from_excel(first: Path) -> bool:
     with first.open("rb") as file:
         return form_of(first.name) == "spreadsheet" or file.read(3).startswith(
             (codecs.BOM_UTF8, codecs.BOM_UTF16_LE)
@@ -67,36 +63,17 @@ def _inert(value: Any) -> Any:
     return f"'{value}" if isinstance(value, str) and _FORMULA.match(value) else value
 
 
-def _write_parquet(config: GenerateConfig, rows: Iterable[Row], path: Path) -> None:
+def _write_parquet(config: GenerateConfig, table: InputTable, rows: Iterable[Row], path: Path) -> None:
     added = dict.fromkeys(config.added_columns, pa.string())
-    if config.best:
-        added[config.added_columns[1]] = pa.float64()
+    added |= dict.fromkeys(config.number_columns, pa.float64())
     try:
-        schema = pa.schema([*_schema(config.prompts), *added.items()])
+        own = table.schema()
+        schema = pa.schema([*own, *added.items()], own.metadata)
         with pq.ParquetWriter(path, schema) as writer:
-            for batch in _batches(rows):
+            for batch in batches(rows):
                 writer.write_table(pa.Table.from_pylist(batch, schema))
     except (pa.ArrowException, OverflowError, UnicodeError) as error:
         raise DataError(
             f"The cells of {config.prompts.name} cannot be written as Parquet: {error}. The responses are stored: "
             "repeat the command with a .jsonl or .csv output."
         ) from None
-
-
-def _schema(source: PromptSource) -> pa.Schema:
-    files = data_files(source)
-    if all(path.suffix == ".parquet" for path in files):
-        schemas = [pq.read_schema(path) for path in files]
-    else:
-        schemas = [pa.schema(pa.array(batch).type) for batch in _batches(_table(source))]
-    return pa.unify_schemas(schemas, promote_options="permissive")
-
-
-def _table(source: PromptSource) -> Iterator[Row]:
-    return (row.values for row in islice(read_rows(source), source.limit))
-
-
-def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
-    rows = iter(rows)
-    while batch := list(islice(rows, _BATCH_ROWS)):
-        yield batch

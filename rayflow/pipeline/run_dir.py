@@ -20,6 +20,7 @@ from rayflow.core.compatibility import former_defaults
 from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import DEMONSTRATION, DEMONSTRATION_ID
+from rayflow.pipeline.data_versions import with_data_versions
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import PROBE, bucket_lock
 from rayflow.storage.files import read_json, replacing, write_json, writing
@@ -88,7 +89,7 @@ def keep_defaults(config: Config, console: Console, begun: Place | None = None) 
     """
     path = begun or next(iter(begun_configs(config.root)), None)
     kept = kept_defaults(config, path, console) if path else {}
-    return override(config, kept) if kept else config
+    return with_data_versions(override(config, kept) if kept else config, path, console)
 
 
 def begun_configs(root: Place) -> list[Place]:

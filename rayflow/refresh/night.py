@@ -17,6 +17,7 @@ from rayflow.config.refresh import PromoteOptions, RefreshConfig, checked_date
 from rayflow.core import formatting as words
 from rayflow.errors import STORAGE_ERRORS, BucketError, BudgetError, BusyError, ConfigError, RayflowError
 from rayflow.pipeline.checks.capacity import ask_cluster
+from rayflow.pipeline.data_versions import with_data_versions
 from rayflow.redaction import hide
 from rayflow.refresh import history
 from rayflow.refresh.announce import announce, announced_night
@@ -125,7 +126,7 @@ class Night:
         folder = self._folder
         if begun := folder.last_config:
             self._config = with_stored_defaults(self._config, begun, self._console)
-        self._config = with_trained_model(self._config, self._warn)
+        self._config = with_data_versions(with_trained_model(self._config, self._warn), None, self._console)
         config, promote = self._config, self._config.refresh.promote
         self._console.print(f"[bold]{config.name}, {self._date}[/]  {words.verbatim(config.root)}")
         folder.check()

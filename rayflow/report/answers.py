@@ -6,13 +6,20 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+import numpy as np
+
 from rayflow.core.formatting import count, percent
-from rayflow.core.rows import Answered
+from rayflow.core.rows import Answered, Candidates
 from rayflow.evaluation.classification import NO_LABEL, Classification, classification, is_closed
+from rayflow.evaluation.confidence import Kept, confidence_curve, confidence_of
 from rayflow.evaluation.constant import gold_text, gold_verifier
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.prompt_format import first_prompts
+from rayflow.pipeline.stages.base import read_rows
+from rayflow.report import plane
+from rayflow.report.charts import Figure, Frame, percents
 from rayflow.rewards.verifiers.exact import ExactVerifier
+from rayflow.storage.artifact import each_shard
 
 _NUM_WRONG, _NUM_DRAWN, _TRAINING_ROWS = 12, 20, 5000
 _OTHER = "(another label)"
@@ -36,11 +43,29 @@ class AnswersSection:
         wrong: those with the lowest rewards.
         labels: None unless the gold answers are a closed set.
         untested: the training rows' labels that no held-out row has.
+        confidence: see `confidence_curve`.
     """
 
     wrong: list[WrongRow]
     labels: Classification | None
     untested: tuple[str, ...] = ()
+    confidence: Sequence[Kept] = ()
+
+    @property
+    def figures(self) -> list[Figure]:
+        """Accuracy against the fraction kept."""
+        points = [(each.fraction, each.accuracy) for each in self.confidence]
+        frame = Frame((0.0, 1.03), (max(0.0, min(y for _, y in points) - 0.1), 1.02), 640, 260)
+        marks = [
+            plane.Mark(*p, "", f"confidence {k.min_confidence:.4f}")
+            for p, k in zip(points, self.confidence, strict=True)
+        ]
+        body = frame.axes(
+            "responses kept, most confident first", x_words=percents, y_words=percents, y_label="accuracy"
+        )
+        body += plane.line(frame, points, "after") + plane.marks(frame, marks, "after", "circle")
+        title, caption = "Accuracy by confidence", "With partial credit, accuracy is the mean reward."
+        return [Figure(title, frame.wrap(body, title), (), caption)]
 
     @property
     def lead(self) -> str:
@@ -84,9 +109,20 @@ def answers_section(plan: Plan, rows: Sequence[Answered]) -> AnswersSection | No
     is_text = isinstance(reward, ExactVerifier) and reward.options.extraction == "whole"
     labels = _labels(plan, reward, rows) if is_text and not reward.options.separator else {}
     if not labels:
-        return AnswersSection(wrong, None)
+        return AnswersSection(wrong, None, (), _confidence(plan, rows))
     result = _classification(labels, reward, rows)
-    return AnswersSection(wrong, result, tuple(sorted(set(labels.values()) - result.confusions.keys())))
+    return AnswersSection(
+        wrong, result, tuple(sorted(set(labels.values()) - result.confusions.keys())), _confidence(plan, rows)
+    )
+
+
+def _confidence(plan: Plan, rows: Sequence[Answered]) -> list[Kept]:
+    sources = [plan.artifacts["eval-sample-policy"]]
+    logprobs = {
+        row.prompt_id: row.logprobs for i in each_shard(sources) for row in read_rows(sources, i, Candidates)
+    }
+    confidences = confidence_of(np.concatenate([logprobs[row.prompt_id] for row in rows]))
+    return confidence_curve(confidences, np.concatenate([row.rewards for row in rows]).clip(0, 1))
 
 
 def _labels(plan: Plan, verifier: ExactVerifier, rows: Sequence[Answered]) -> dict[str, str]:

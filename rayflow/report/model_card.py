@@ -25,7 +25,14 @@ from rayflow.errors import RayflowError
 from rayflow.models.resolve import ADAPTER, adapter_config, base_of, is_hub_id
 from rayflow.models.vllm.served_adapter import is_misread_by_vllm
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.prompt_format import system_message
+from rayflow.pipeline.prompt_format import FILE as FORMAT_FILE
+from rayflow.pipeline.prompt_format import (
+    SEVERAL,
+    all_prompts,
+    prompt_format,
+    read_prompt_format,
+    write_prompt_format,
+)
 from rayflow.report.benchmarks import benchmark_sections, benchmarks_markdown
 from rayflow.report.markdown import escape_markdown
 from rayflow.report.page import committed, data_name, model_name, replace_file
@@ -64,8 +71,19 @@ def write_model_card(
     folder = folder or (trained.folder / "model" if trained is not None else None)
     if folder is None or not folder.is_dir():
         return None
+    if isinstance(plan.config, RunConfig):
+        write_prompt_format(folder, format_of_run(plan))
     replace_file(folder / FILE, card(plan, folder, method, scores, notes))
     return folder / FILE
+
+
+def format_of_run(plan: Plan) -> dict[str, Any]:
+    """See `prompt_format`. The run of a night reads finished prompts, so the refresh writes its format."""
+    assert isinstance(plan.config, RunConfig)
+    stored = plan.artifacts["train"].folder / "model" / FORMAT_FILE
+    if (plan.config.root.parent.parent / "refresh.json").is_file() and stored.is_file():
+        return read_prompt_format(stored)
+    return prompt_format(plan.config, all_prompts(plan) if plan.artifacts["prompts"].committed else ())
 
 
 def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[str]) -> str:
@@ -100,7 +118,7 @@ def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[st
         f"---\n{yaml.safe_dump(header, sort_keys=False)}---\n\n# {config.name}\n\n"
         f"{made} with rayflow {__version__}.\n\n| | |\n|---|---|\n{rows}\n\n"
         f"## Scores\n\n{escape_markdown(scores)}\n{remarks}\n\n{benchmarks}"
-        f"{_prompting(config, system_message(plan)) if isinstance(config, RunConfig) else ''}"
+        f"{_prompting(config, read_prompt_format(folder / FORMAT_FILE)) if isinstance(config, RunConfig) else ''}"
         f"{_serving(folder) if is_adapter else ''}"
         f"## Settings\n\n```yaml\n{settings}```\n"
     )
@@ -111,10 +129,13 @@ def _original_model(config: RunConfig | RewardConfig) -> str:
     return (config.evaluate.original_model if isinstance(config, RunConfig) else None) or config.model
 
 
-def _prompting(config: RunConfig, system: str | None) -> str:
+def _prompting(config: RunConfig, settings: dict[str, Any]) -> str:
     """What a request must hold to look like the training prompts."""
     source = config.prompts.train
-    templates = dict.fromkeys(each.prompt_template for each in (source, *source.mix))
+    system, template = settings["chat"]["system"], settings["prompts"]["prompt_template"]
+    templates = (
+        {each.prompt_template: None for each in (source, *source.mix)} if template == SEVERAL else [template]
+    )
     kwargs = config.chat.template_kwargs
     parts = [
         ("It was trained with this system message. Send it with every request:", system),

@@ -428,7 +428,7 @@ def summary(data: ReportData) -> dict[str, Any]:
         `benchmarks`: see `benchmarks.benchmarks_summary`;
         `gains`: see `gains.gains_summary`; `collapse`: `baseline` and `policy` (`TextStats`), `shared_phrase`, `signs`;
         `criteria`, `origins` (see the files of these names) and `gpu_hours`, each only in a run that has any;
-        `classification`: see `Classification`; only where the gold answers are labels;
+        `classification`: see `Classification`; only where the gold answers are labels; `confidence`: see `Kept`;
         `position_bias`: list of `source`, `num_comparisons`, `changed` (share), `mean_difference`;
         `pairing`: `num_pairs`, `num_prompts`, `num_by_ranker`, `num_left_out`, `margin` (mean);
         `training`: `loss_name`, `num_epochs` (as far as it came), `num_logged`, `last_step`, `kept_step` (whose model
@@ -465,6 +465,8 @@ def summary(data: ReportData) -> dict[str, Any]:
         "position_bias": [asdict(bias) for bias in data.position_bias],
     }
     content |= {"criteria": criteria_summary(data.criteria)} if data.criteria else {}
+    if data.answers and data.answers.confidence:
+        content["confidence"] = [asdict(each) for each in data.answers.confidence]
     if data.answers and data.answers.labels:
         content["classification"] = asdict(data.answers.labels)
     content |= {"origins": origins_summary(data.origins)} if data.origins else {}

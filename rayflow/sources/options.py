@@ -37,7 +37,8 @@ class PromptSource(Options):
     Attributes:
         path: a data file (JSON, Parquet, Arrow, CSV, a spreadsheet or lines of text, optionally compressed), a
             directory of files in one format, or a dataset id on the Hugging Face Hub ("org/name"). A directory is
-            read recursively, and may be one that `datasets` saved. A file or directory may be a bucket URL.
+            read recursively, and may be a Delta table or one that `datasets` saved.
+            A file or directory may be a bucket URL.
         layout: the row format. By default it is detected from the columns.
         split: the split to read: among a Hub dataset's splits, a directory's files, a spreadsheet's sheets, or the
             values of a `split` column.
@@ -54,7 +55,8 @@ class PromptSource(Options):
             template and the named columns reach the model.
         encoding: the encoding of text files, by its Python name, such as cp1252. If unset, UTF-8, or else a guess
             from the file's bytes.
-        revision: a branch, tag or commit of a Hub dataset. If unset, the current main branch.
+        revision: a branch, tag or commit of a Hub dataset. If unset, the current main branch. For a Delta table, a
+            version. If unset, the latest at the job's first start.
         config: the configuration (subset) of a Hub dataset that has several.
         mix: several datasets to mix, instead of `path`. Giving a list instead of this block means the same.
         weight: this dataset's relative number of rows in a mix: weights 2 and 1 give twice as many rows from the
@@ -97,7 +99,7 @@ class PromptSource(Options):
     require_target: Annotated[bool, Earlier(absent=False)] = False
     detect_columns: Annotated[bool, Earlier(absent=True)] = True
     encoding: Annotated[str | None, Earlier(absent=None)] = None
-    revision: Annotated[str | None, Earlier(absent=None)] = None
+    revision: Annotated[str | None, Earlier(absent=None)] = Field(default=None, coerce_numbers_to_str=True)
     config: Annotated[str | None, Earlier(absent=None)] = None
     mix: Annotated[tuple[PromptSource, ...], Earlier(absent=[])] = ()
     weight: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)

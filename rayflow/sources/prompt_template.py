@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from string import Formatter, ascii_uppercase
 from typing import Any
 
@@ -156,6 +157,7 @@ def read_templated(
     return result
 
 
+@lru_cache(maxsize=64)
 def _parts(template: str) -> list[tuple[str, str | None]]:
     return [
         (
@@ -176,7 +178,7 @@ def _column(name: str, values: Mapping[str, Any]) -> str | None:
 
 
 def _text(name: str, value: Any) -> str:
-    value = json_value(value)
+    value = value if isinstance(value, str) else json_value(value)
     if standard(name) in OPTION_COLUMNS:
         value = _lettered((stored_as_text(value) if isinstance(value, str) else None) or value)
     if isinstance(value, list):

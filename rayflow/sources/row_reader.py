@@ -53,6 +53,7 @@ from rayflow.sources.layouts.prompts import parse_prompt
 from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
 from rayflow.sources.metadata import checks_of, json_text, metadata_of
 from rayflow.sources.options import PromptSource
+from rayflow.sources.plain_rows import PlainRows
 from rayflow.sources.prompt_template import cell, cell_value, read_templated, target_cell, written_target
 from rayflow.sources.published import GYM_REQUEST, gym_request, read_published
 from rayflow.sources.tool_conversations import uses_tools, without_nulls
@@ -102,6 +103,8 @@ class RowReader:
                 )
         self._named = NamedColumns(source, with_reward=False)
         self._has_prompts = self._is_columnar = False
+        is_plain = type(self) is RowReader and prompts_only and look is ignore and PlainRows.fits(source)
+        self._plain = PlainRows(source) if is_plain else None
         self._verdicts = Verdicts()
         self._labelled = labelled
         self._labels: list[str] = []  # columns of the last row that called its answer good or bad
@@ -123,6 +126,10 @@ class RowReader:
                 self._is_columnar = form_of(row.path.name) in _COLUMNAR
             where = f"{row.path}, row {row.number}"
             try:
+                if self._plain and (prompt := self._plain.prompt(row.values, from_table)):
+                    self.checks = checks_of(row.values, self._plain.roles)
+                    yield where, self._with_unit(prompt, row.values)
+                    continue
                 self._check_labelled(row.values)
                 named = self._named.apply(row.values)
                 if self._is_cut(named):

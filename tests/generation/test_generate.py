@@ -4,6 +4,7 @@ import asyncio
 import csv
 import datetime
 import json
+import shutil
 from pathlib import Path
 
 import numpy as np
@@ -16,7 +17,8 @@ import rayflow
 from rayflow.cli.app import app
 from rayflow.engines.base import Generation
 from rayflow.engines.fake import FakeEngine
-from rayflow.errors import ConfigError
+from rayflow.errors import ArtifactError, ConfigError, DataError
+from rayflow.sources.layouts.prompts import Prompts
 
 ASKED = []
 ENGINE = {"kind": f"{__name__}:Echo", "max_model_len": 1024}
@@ -37,7 +39,9 @@ class Echo(FakeEngine):
             raise KeyboardInterrupt
         ASKED.append(text)
         texts, reason = tuple(text + "!" * (i % 2) for i in range(n)), "length" if text == "long" else "stop"
-        return Generation(texts, (prompt_token_ids,) * n, np.zeros(n, np.float32), (reason,) * n)
+        return Generation(
+            texts, (prompt_token_ids,) * n, np.log([0.5 + 0.25 * (i % 2) for i in range(n)]), (reason,) * n
+        )
 
 
 def length(prompt, response):
@@ -109,7 +113,7 @@ def test_the_same_command_resumes_and_another_table_starts_anew():
     ("output", "settings", "said"),
     [
         ("new.csv", {}, "would replace the table"),
-        ("out.xlsx", {}, "must end with one of"),
+        ("out.xls", {}, "must end with one of"),
         ("out.csv", {"column": "note"}, "already has a column 'note'"),
         ("out.csv", {"sample.num_candidates": 2}, "set sample.temperature"),
         ("out.csv", {"best": True}, "needs a reward"),
@@ -198,3 +202,65 @@ def test_a_repeated_row_is_not_called_dropped():
     settings = [f"--set={key}={json.dumps(value)}" for key, value in PLAIN.items()]
     done = CliRunner().invoke(app, ["generate", "fake", "--data=new.csv", "--output=out.csv", *settings])
     assert "1 repeated or failed" in done.output and "2 of 2 rows got a response" in done.output
+
+
+def test_the_confidence_is_each_responses_probability():
+    several = PLAIN | {"confidence": True, "sample.num_candidates": 2, "sample.temperature": 1}
+    first, failed = generated(["a", ""], "out.parquet", settings=several)
+    assert (first["response_confidence"], first["response_2_confidence"], failed["response_confidence"]) == (
+        0.5,
+        0.75,
+        None,
+    )
+
+
+def test_no_response_at_all_is_a_failure():
+    with pytest.raises(DataError, match="None of the 2 rows got a response"):
+        generated(["x" * 2000] * 2)
+
+
+def test_report_leaves_the_output_alone():
+    generated("a")
+    Path("out.csv").write_text("edited")
+    with pytest.raises(ArtifactError, match="has no report"):
+        CliRunner().invoke(app, ["report", str(next(Path("runs").iterdir()))], catch_exceptions=False)
+    assert Path("out.csv").read_text() == "edited"
+
+
+@pytest.mark.long
+def test_a_copied_model_is_asked_as_it_was_trained_and_knows_its_labels(tiny_model):
+    settings = training(tiny_model) | {"source": "targets", "select": None}
+    Path("train.csv").write_text(
+        "system,note,team\n" + "".join(f"Be brief.,t{i},{'AB'[i % 2]}\n" for i in range(8))
+    )
+    run = rayflow.run(settings, quiet=True)
+    asked, own = ASKED[0], {"sample.engine": ENGINE, "compute.runner": "local"}
+    shutil.copytree(run.model, "copy")
+    Path("new.csv").write_text("note,System,image,Tools\nn4,SAP,a.jpg,hammer\n")
+    row = json.loads(rayflow.generate("./copy", "new.csv", "out.jsonl", own, quiet=True).read_text())
+    assert (row["response"], row["response_error"]) == (asked, "not a known label: response")
+
+    earlier = shutil.copytree(run.model, run.folder / "99-train" / "model")
+    rayflow.generate(earlier, "new.csv", "out.jsonl", {"name": "named"}, quiet=True)
+    assert f"model: {earlier}" in Path("runs/named/config.yaml").read_text()
+
+    Path("copy/prompt_format.json").write_text(
+        '{"format": 1, "prompts": {"layout": {"kind": "theirs:Layout"}}}'
+    )
+    with pytest.raises(ConfigError, match="If you trust its code"):
+        rayflow.generate("./copy", "new.csv", "out.jsonl", own)
+
+
+class Routed(Prompts):
+    class Config(Prompts.Config):
+        kind: str = f"{__name__}:Routed"
+
+    def example(self, row):
+        return super().example({"prompt": f"Route this: {row['note']}"})
+
+
+@pytest.mark.long
+def test_a_run_gives_its_custom_layout(tiny_model):
+    prompts = {"train": {"path": "train.csv", "layout": f"{__name__}:Routed"}}
+    run = rayflow.run(training(tiny_model) | {"prompts": prompts}, quiet=True)
+    assert generated("a", source=run, settings={})[0]["response"] == "Route this: a"

@@ -16,6 +16,7 @@ from rich.text import Text
 
 from rayflow.config import PromptSource, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
+from rayflow.config.generate import GenerateConfig
 from rayflow.core.formatting import count
 from rayflow.core.options import build
 from rayflow.core.rows import SOURCE_COLUMN, Example, Failure, GivenPrompt, Prompt
@@ -86,10 +87,11 @@ class Looked:
     notes: tuple[str, ...] = ()
     doubts: tuple[str, ...] = ()
     ranker: RankerEncodeStage | None = None
+    returns_all_rows: bool = False
 
     def warnings(self) -> list[str]:
         """What may have been meant otherwise, beginning with the source's name."""
-        told = [*self.survey.warnings(self.rewarded), *self.doubts]
+        told = [*([] if self.returns_all_rows else self.survey.warnings(self.rewarded)), *self.doubts]
         told += self.survey.ignored_checks(self.rewarded) if self.has_reward else []
         if self.stale:
             told.append(
@@ -136,6 +138,8 @@ def look_at(plan: Plan) -> list[Looked]:
         seen = surveyed(stage)
         rewards = _reward_stages(plan, stage)
         looked = Looked(stage.source, seen, resolve_model(plan.config.model), plan.config.chat)
+        # A generation drops no row, and copies the columns that it does not read.
+        looked = replace(looked, returns_all_rows=isinstance(plan.config, GenerateConfig))
         if isinstance(encode := plan.stages.get("encode"), RankerEncodeStage):
             looked = replace(looked, ranker=encode)
         if stage.source.mix or seen.unread or seen.taken_as(FOR_REWARDS):

@@ -40,6 +40,7 @@ from rayflow.pipeline.stages.set_aside import SetAsideStage
 from rayflow.pipeline.stages.train import TrainStage
 from rayflow.pipeline.stages.validation import Validation, validation_sampling
 from rayflow.rewards.base import reward_needs
+from rayflow.rewards.verifiers.gold import GoldOptions
 from rayflow.storage.paths import Place
 
 
@@ -146,6 +147,7 @@ def _reference(config: RunConfig, method: Method) -> ReferenceStage:
         config.source == "sampled"
         and config.sample.weaker_model is None
         and not config.sample.resolved_sources
+        and config.sample.structured_outputs is None
     )
     same_weights = is_alone and config.reference.precision != "4bit"
     return ReferenceStage(
@@ -243,6 +245,7 @@ def _evaluation(config: RunConfig, trained: Place) -> list[Step]:
     )
     baseline = _baseline(config, reward, "eval", config.evaluate.baseline, sampling)
     answer = sample_stage(config, "eval-sample-policy", (prompts, "train"), str(trained), sampling, "policy")
+    answer.logprobs = float(isinstance(reward, GoldOptions))  # for the report's accuracy by confidence
     policy = _scored(config, reward, answer, "eval-score-policy", prompts)
     *compare, verdict = _verdict(
         config, reward, "evaluate", "eval-compare", _names(prompts, baseline), _names(prompts, policy)

@@ -85,7 +85,9 @@ class RateMeter:
         workers = max(1, pool.busy if is_all_started else pool.workers)
         scale = workers / (latest.seconds - earlier.seconds)
         rate, tokens = (done - earlier.rows) * scale, (total.tokens - earlier.tokens) * scale
-        if not rate:
+        # A table's first responses end while most rows wait, and say nothing about the rate yet.
+        is_early = self._sequences == 1 and total.rows_finished < _ENOUGH_FINISHED * started
+        if not rate or (is_early and total.seconds < _WINDOW_S):
             return Estimate(tokens_per_second=tokens)
         left = max(max(0.0, rows + pool.rows_redone - done) / rate, 0.0 if is_all_started else shard_seconds)
         tail, is_bound = self._tail_seconds(total, latest, workers)

@@ -6,7 +6,7 @@ How files are read and rows understood is in `rayflow.sources`. Of the rows a fe
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, count
 from typing import Any
@@ -138,7 +138,11 @@ class PromptStage(WholeStage):
         self, size: int, look: Look, taken: Counter[str], reasons: Counter[str]
     ) -> Iterator[tuple[list[Prompt], list[Failure]]]:
         num_rows, num_failures, example = 0, 0, ""
-        for rows, failures in shards_of(self.read(look=look, taken=taken), size):
+        # A reader that nobody looks at is faster, but a log gives its first row only after it has read them all.
+        outcomes = (
+            self.read(look=look, taken=taken) if self.is_grouped else _counted(self.read(taken=taken), look)
+        )
+        for rows, failures in shards_of(outcomes, size):
             num_rows, num_failures = num_rows + len(rows), num_failures + len(failures)
             reasons.update(failure.reason for failure in failures)
             example = example or (failures[0].detail if failures else "")
@@ -159,6 +163,12 @@ def _progress(console: Console, name: str) -> Look:
             due *= 2
 
     return look
+
+
+def _counted(rows: Iterator[Prompt | Failure], look: Callable[[Any], None]) -> Iterator[Prompt | Failure]:
+    for row in rows:
+        look(row)
+        yield row
 
 
 def source_identity(source: PromptSource) -> dict[str, Any]:

@@ -149,6 +149,14 @@ class SampleStage(ShardStage):
             engine = build("engine", self.engine_options)
             engine.setup(self.origin.name)
             engine.close()
+        if (outputs := self.sampling.structured_outputs) is not None:
+            if not self._declared.structured_outputs:
+                raise ConfigError(
+                    f"The engine '{self.engine_options.kind}' cannot apply sample.structured_outputs: use vllm or "
+                    "transformers, or remove the setting."
+                )
+            if runs_here and self.engine_options.kind == "transformers":
+                outputs.grammar()
         if is_vllm and runs_here:
             for seen, remedy in lacking():
                 raise StageError(f"{seen} {remedy}")

@@ -22,6 +22,7 @@ from rayflow.pipeline.checks.accepted import accepted_warning
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.prompt_format import prompt_format, write_prompt_format
 from rayflow.pipeline.reuse import Shelf
 from rayflow.pipeline.rounds import round_config, starting_at
 from rayflow.pipeline.stages.drift import START_STAGES
@@ -33,7 +34,7 @@ from rayflow.refresh.model.continual import plan_training
 from rayflow.refresh.model.gate import failed_checks, judge_model
 from rayflow.refresh.model.serving import INITIAL, Pointer
 from rayflow.refresh.retention import is_run_gone, remove_groups, training_run
-from rayflow.refresh.table.changes import Attempt
+from rayflow.refresh.table.changes import Attempt, stored_prompts
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.export import export, table_rows
 from rayflow.refresh.table.recipe import TODO_LAYOUT, internal_chat
@@ -109,6 +110,8 @@ class Training:
         if self._pointer is not None and not outdated:
             self._reuse_responses(plan)
         job.run(self.config, console, force=outdated, retry_failed=retry_failed)
+        learned = stored_prompts(PreferenceTable(self._folder.table), self._version, ())
+        write_prompt_format(self.model, prompt_format(self.plan.config, learned))
         remove_groups(self._folder, self._version)
 
     def warning(self) -> str:

@@ -12,7 +12,7 @@ import re
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
-from itertools import chain, dropwhile
+from itertools import chain, dropwhile, repeat
 from typing import Any, NamedTuple
 
 from rayflow.sources import limits
@@ -24,11 +24,33 @@ _FIRST_LINES = 100
 _FIRST_CHARACTERS = 16 << 20
 
 
+class SheetRow(dict[str, Any]):
+    """A row of a CSV file or a spreadsheet, which also keeps its cells and their names as pandas reads them."""
+
+    __slots__ = ("cells", "is_empty", "names")
+    cells: Sequence[Any]
+    is_empty: bool
+    names: list[str]
+
+    def as_written(self) -> dict[str, Any]:
+        cells = chain(self.cells, repeat(""))
+        return {name: None if cell == "" else cell for name, cell in zip(self.names, cells, strict=False)}
+
+
+def _unique_names(cells: Sequence[Any]) -> list[str]:
+    seen, names = Counter[str](), []
+    for place, cell in enumerate(cells):
+        name = str(cell) or f"Unnamed: {place}"
+        names.append(f"{name}.{seen[name]}" if seen[name] else name)
+        seen[name] += 1
+    return names
+
+
 def table_rows(file: Iterable[str]) -> Iterator[dict[str, Any]]:
     """The rows under their header's names; an empty cell is None.
 
     The separator is the one by which the first rows have the same number of cells: spreadsheets write semicolons where
-    a comma is the decimal sign. Empty rows, and a title above the header, are no rows.
+    a comma is the decimal sign. Blank lines, and a title above the header, are no rows.
 
     Raises:
         csv.Error: a row has more cells than the header.
@@ -88,11 +110,16 @@ def named_rows(
         csv.Error: a row has more cells than the header, or different ones under one name.
     """
     header: list[str] = []
+    names: list[str] = []
     repeated: dict[str, list[int]] = {}
     is_spaced = False  # behind every separator, the header's too
     for cells in filter(None, rows):
         num_filled = sum(bool(str(cell).strip()) for cell in cells)
-        if header and num_filled:
+        if header and (num_filled or len(cells) > 1 or not cells[0]):
+            written, cells = (
+                cells,
+                [cell if isinstance(cell, str | int | float) else str(cell) for cell in cells],
+            )
             if any(str(cell).strip() for cell in cells[len(header) :]):
                 raise csv.Error(f"{where()} has {len(cells)} cells, but the header has {len(header)}")
             if is_spaced:
@@ -103,9 +130,11 @@ def named_rows(
                         f"{len(places)} columns are named '{name}', and in {where()} they differ: rename one"
                     )
             named = zip(header, [*cells, *[""] * (len(header) - len(cells))], strict=False)
-            yield {name: None if cell == "" else cell for name, cell in named if name}
+            row = SheetRow({name: None if cell == "" else cell for name, cell in named if name})
+            row.cells, row.names, row.is_empty = written, names, not num_filled
+            yield row
         elif num_filled > 1 or (num_filled and (width == 1 or not str(cells[0]).strip())):
-            header = [str(cell).strip() for cell in cells]
+            header, names = [str(cell).strip() for cell in cells], _unique_names(cells)
             is_spaced = len(cells) > 1 and all(str(cell).startswith(" ") for cell in cells[1:])
             found = {name: [i for i, each in enumerate(header) if each == name] for name in header if name}
             repeated = {name: places for name, places in found.items() if len(places) > 1}

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import difflib
 import hashlib
+import re
 import tarfile
 import zipfile
 import zlib
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import takewhile
 from lzma import LZMAError
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import unquote
 
 import pyarrow as pa
 
 from rayflow.errors import DataError
 from rayflow.sources.columns.names import is_asked, is_known
+from rayflow.sources.files.csv_reader import SheetRow
+from rayflow.sources.files.delta import delta_version, snapshot
 from rayflow.sources.files.directories import data_in, files_of
 from rayflow.sources.files.hub import hub_data, is_on_hub
 from rayflow.sources.files.readers import doubt_of, values_of
@@ -62,6 +67,8 @@ def source_digest(source: PromptSource) -> str:
         digest.update(source_digest(part).encode())
     if is_on_hub(source.path):
         digest.update(hub_data(source).digest.encode())
+    elif delta := delta_version(source.path, source.revision):
+        digest.update(delta.digest.encode())
     elif source.path:
         for path in data_files(source):
             digest.update(_digest_of(path, path.stat().st_size, path.stat().st_mtime_ns))
@@ -83,6 +90,8 @@ def data_files(source: PromptSource) -> list[Path]:
     """
     if source.mix:
         return [path for part in source.mix for path in data_files(part)]
+    if delta := delta_version(source.path, source.revision):
+        return [snapshot(delta)]
     if is_url(source.path):
         return _fetched(Bucket.of(source.path), source.split)
     path = provided(Path(source.path).expanduser())
@@ -121,8 +130,8 @@ def _missing(given: str) -> str:
     )
 
 
-def read_rows(source: PromptSource) -> Iterator[RawRow]:
-    """All rows of a source that is no mix, in order.
+def read_rows(source: PromptSource, keeps_empty: bool = False) -> Iterator[RawRow]:
+    """All rows of a source that is no mix, in order. A sheet's rows of empty cells come only with `keeps_empty`.
 
     Raises:
         DataError: a file is not there, or cannot be read.
@@ -130,14 +139,25 @@ def read_rows(source: PromptSource) -> Iterator[RawRow]:
     files = data_files(source)
     names: list[str] | None = None
     part = source.split if as_place(source.path).expanduser().is_file() else None
-    for path in files:
+    if source.split and delta_version(source.path, source.revision):
+        raise DataError(
+            f"'{source.path}' is a Delta table, which has no splits. Name a partition's directory in path."
+        )
+    for path, partition in zip(files, _partitions(source, files), strict=True):
         try:
-            for number, (where, values) in enumerate(values_of(path, part, source.encoding), start=1):
+            number = 0
+            for where, values in values_of(path, part, source.encoding):
+                if isinstance(values, SheetRow) and values.is_empty and not keeps_empty:
+                    continue
+                number += 1
                 if number == 1:
                     names = _header(values)
                 if number == 1 and names is not None:
                     continue
-                yield RawRow(where, number, _named(values, names))
+                row = _named(values, names)
+                for name, value in partition.items():
+                    row.setdefault(name, value)
+                yield RawRow(where, number, row)
         except (
             pa.ArrowException,
             zipfile.BadZipFile,
@@ -151,6 +171,25 @@ def read_rows(source: PromptSource) -> Iterator[RawRow]:
         ) as error:
             # Arrow's dates may lie beyond Python's, which is an OverflowError.
             raise DataError(f"Data file '{path}' cannot be read: {error}") from error
+
+
+def _partitions(source: PromptSource, files: list[Path]) -> list[dict[str, Any]]:
+    """The columns that each Parquet file's directories hold, as in `country=de/`."""
+    own, found = PurePath(source.path).parts, list[dict[str, Any]]()
+    for path in files:
+        is_read = source.reader_version > 3 and path.suffix == ".parquet" and path.name not in own
+        names = takewhile(
+            lambda name: "=" in name and name not in own, path.parent.parts[::-1] if is_read else ()
+        )
+        cells = (map(unquote, name.split("=", 1)) for name in list(names)[::-1])
+        found.append({key: None if value == "__HIVE_DEFAULT_PARTITION__" else value for key, value in cells})
+    texts = {
+        key
+        for each in found
+        for key, value in each.items()
+        if value and not re.fullmatch(r"0|-?[1-9]\d*", value)
+    }
+    return [{key: int(v) if v and key not in texts else v for key, v in each.items()} for each in found]
 
 
 def _header(values: Any) -> list[str] | None:

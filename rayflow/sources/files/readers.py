@@ -286,10 +286,10 @@ def _asks(rows: Sequence[Sequence[Any]]) -> bool:
 
 
 def _plain(cell: Any) -> Any:
-    """A cell as a table would have it: whole numbers without a point, dates as text."""
+    """A cell as a table would have it: whole numbers without a point."""
     if isinstance(cell, float) and cell.is_integer():
         return int(cell)
-    return cell if isinstance(cell, str | int | float | bool) else str(cell)
+    return cell
 
 
 def _refuse_foreign_types(schema: pa.Schema) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 from rayflow.errors import DataError
 from rayflow.sources.columns.names import standard
+from rayflow.sources.files.csv_reader import SheetRow
 
 _HELD_OUT = r"test(?:ing|set)?|validation|valid|val|dev(?:el|elopment|set)?|eval(?:uation)?|held[-_ ]?out|hold[-_ ]?out"
 _SPLIT = re.compile(
@@ -90,7 +91,8 @@ def with_splits(path: PurePath, split: str | None, rows: Iterable[Any]) -> Itera
         DataError: a row does not.
     """
     for row in rows:
-        if split is not None and not (isinstance(row, dict) and split_in(row)):
+        is_empty = isinstance(row, SheetRow) and row.is_empty
+        if split is not None and not is_empty and not (isinstance(row, dict) and split_in(row)):
             raise DataError(
                 f"'split: {split}' selects among a directory's files, a spreadsheet's sheets, or rows with a "
                 f"'split' column, but '{path}' is a single file without splits. Remove the setting."

@@ -20,6 +20,7 @@ from rayflow.evaluation.verdict import Outcome
 from rayflow.models.resolve import ADAPTER, CHECKSUMS, base_of, damaged_files, file_of, is_hub_id
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_any, open_plan, served_run
+from rayflow.pipeline.prompt_format import FILE as PROMPT_FORMAT
 from rayflow.pipeline.run_dir import best_round, last_round, run_name, stored_choice, stored_config
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import pair_schema, trl_rows
@@ -127,7 +128,7 @@ def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:
         raise ArtifactError(f"{stored / damaged[0]} is missing or corrupt. {remedy(config.root)}")
     # Only what training has written: whatever else somebody has put there stays.
     checksums = read_json(folder / CHECKSUMS)
-    files = {name: folder / name for name in checksums}
+    files = {name: folder / name for name in (*checksums, PROMPT_FORMAT) if (folder / name).is_file()}
     base = wishes.base_model or base_of(str(folder)) or _first_model(config)
     if ADAPTER in files:
         write_json(scratch / ADAPTER, read_json(files[ADAPTER]) | _named_on_hub(base))

@@ -23,7 +23,7 @@ def generate(
     Args:
         source: a run directory (or a `Run`), a nightly table, or any model.
         data: the table, in any format that a run reads.
-        output: a .csv, .jsonl or .parquet file.
+        output: a .csv, .jsonl, .parquet or .xlsx file.
         overrides: settings to change, such as {"sample.max_tokens": 64}.
         retry_failed, quiet: as for `rayflow.run`.
 
@@ -35,7 +35,7 @@ def generate(
     """
     from rayflow import job
     from rayflow.config.load import as_overrides
-    from rayflow.tools.generate.settings import generation_config
+    from rayflow.generation.settings import generation_config
 
     name = os.fspath(source) if isinstance(source, Run) else str(source)
     with _working(quiet) as console:

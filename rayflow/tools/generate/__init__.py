@@ -1,1 +1,0 @@
-"""`rayflow generate`: from a run, a nightly table or a model to the job in `rayflow.generation`."""
