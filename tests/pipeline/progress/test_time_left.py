@@ -113,14 +113,16 @@ def test_lines_come_long_before_the_first_shard(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_no_time_is_given_during_the_first_prefill() -> None:
-    def left(started: int, tokens: int) -> float | None:
-        done = Activity(rows_started=256, sequences_started=started, tokens=tokens, seconds=30.0)
+    def left(started: int, tokens: int, seconds: float = 150.0) -> float | None:
+        done = Activity(rows_started=256, sequences_started=started, tokens=tokens, seconds=seconds)
         meter = RateMeter(sequences=1, max_tokens=24)
-        return meter.estimate(PoolActivity().with_worker(done), 256, 0, now=30).seconds_left
+        return meter.estimate(PoolActivity().with_worker(done), 256, 0, now=seconds).seconds_left
 
     assert left(4, 4) is None and left(200, 360) is None
-    assert left(256, 512) == pytest.approx(11 * 30)
-    assert left(128, 1024) == pytest.approx(5 * 30)
+    assert left(256, 512) == pytest.approx(11 * 150)
+    assert left(128, 1024) == pytest.approx(5 * 150)
+    # Short responses end all at once, so in the first minutes even that bound is far off.
+    assert left(256, 512, seconds=30.0) is None
 
 
 def test_a_stall_makes_the_time_longer() -> None:

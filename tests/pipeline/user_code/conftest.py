@@ -30,7 +30,8 @@ class Project:
     def restart(self) -> None:
         """Forget the imported modules, as a new process would."""
         for name, module in list(sys.modules.items()):
-            if str(vars(module).get("__file__")).startswith(str(self.directory)):
+            # None hides a package, as `hide_gpus` does in the process of an earlier test.
+            if module is not None and str(vars(module).get("__file__")).startswith(str(self.directory)):
                 del sys.modules[name]
 
 
