@@ -29,7 +29,8 @@ def write_workbook(names: list[str], rows: Iterable[dict[str, Any]], path: Path)
     with Workbook(path, {"constant_memory": True, "use_zip64": True}) as book:
         sheet = book.add_worksheet()
         formats = {kind: book.add_format({"num_format": text}) for kind, text in _DATE_FORMATS.items()}
-        for number, cells in enumerate(chain([names], ([row.get(name) for name in names] for row in rows))):
+        lines: Iterable[list[Any]] = chain([names], ([row.get(name) for name in names] for row in rows))
+        for number, cells in enumerate(lines):
             for place, cell in enumerate(cells):
                 if _write_cell(sheet, (number, place), cell, formats):
                     raise DataError(
@@ -45,9 +46,8 @@ def _write_cell(sheet: Any, position: tuple[int, int], cell: Any, formats: dict[
         return 0
     if isinstance(cell, bool):
         return sheet.write_boolean(*position, cell)
-    if isinstance(cell, int | float | Decimal) and abs(cell) < (
-        math.inf if isinstance(cell, float) else _EXACT
-    ):
+    limit = math.inf if isinstance(cell, float) else _EXACT
+    if isinstance(cell, int | float | Decimal) and math.fabs(cell) < limit:
         return sheet.write_number(*position, cell)
     kind = next((each for each in formats if isinstance(cell, each)), None)
     if kind is not None and getattr(cell, "tzinfo", None) is None:  # Excel has no time zones

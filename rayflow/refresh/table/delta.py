@@ -444,12 +444,13 @@ def _groups(artifacts: dict[str, Artifact]) -> Iterator[pa.Table]:
         yield from (read_table(sources, index, view(Group, Lengths)) for index in each_shard(sources))
         return
     prompts, encoded = artifacts["prompts"], artifacts["encode"]
+    kind: type = view(Group, Lengths)
     for index in each_shard([prompts, encoded]):
         examples = {row.prompt_id: row for row in read_rows([prompts], index, Example)}
         thoughts = Thoughts if "thoughts" in encoded.shards.read(index).column_names else None
         rows = read_rows([encoded], index, view(Encoded, thoughts))
         columns = [group_columns(examples[row.prompt_id], row) for row in rows]
-        table = pa.Table.from_pylist(columns, schema_of(view(Group, Lengths)))
+        table = pa.Table.from_pylist(columns, schema_of(kind))
         yield table if thoughts else table.drop_columns("thought_tokens")
 
 
