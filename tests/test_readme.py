@@ -231,12 +231,14 @@ def test_settings_of_the_methods_page_are_understood(beginning: str, stages: set
     assert stages <= set(plan.stages)
 
 
-def test_the_example_reward_is_the_one_that_the_study_of_nights_measures(plugins: Path) -> None:
-    shown, studied = (
-        runpy.run_path(str(path))["title"]
-        for path in (plugins / "mine.py", ROOT / "jobs/studies/nights/titles.py")
-    )
-    prompt = "Write a short title.\nMessage: Why has my new card not arrived yet?"
-    for response in ("", "Card Not Arrived", "Why has my new card not arrived yet, I'd like to know"):
-        assert shown(prompt, response) == studied(prompt, response)
-    assert shown(prompt, "Card Not Arrived") == 0.75
+def test_the_example_reward_prefers_a_title_to_a_copy_and_to_chat(plugins: Path) -> None:
+    title = runpy.run_path(str(plugins / "mine.py"))["title"]
+    ticket = "Why has my new card not arrived yet?"
+    responses = ('Title: "Card Not Arrived"', f'Title: "{ticket}"', ticket, "I am sorry to hear that.", "")
+    assert [title(f"Write a short title.\nMessage: {ticket}", each) for each in responses] == [
+        4,
+        1.75,
+        0,
+        0,
+        0,
+    ]

@@ -20,7 +20,6 @@ NAMES = (
     "nights",
     "labels",
     "generate",
-    "rows",
     "sample",
     "lora",
     "score",

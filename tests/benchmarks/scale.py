@@ -38,7 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--sizes", type=int, nargs="+", default=[100_000, 1_000_000])
     parser.add_argument("--num-candidates", type=int, default=64)
     parser.add_argument("--max-tokens", type=int, default=32)
-    parser.add_argument("--shard-size", type=int, default=1000)
+    parser.add_argument("--shard-size", type=int, help="1000, or with --generate that command's default")
     parser.add_argument("--runner", choices=("ray", "local"), default="ray")
     parser.add_argument("--workers", type=int, default=1, help="of sampling, and as many of scoring")
     parser.add_argument("--repeats", type=int, default=1)
@@ -51,6 +51,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> dict[str, Any]:
     """Seconds and memory of each size, the time per prompt relative to the smallest size, and the targets."""
+    if not arguments.generate:
+        arguments.shard_size = arguments.shard_size or 1000
     if arguments.side:
         return (generate_size if arguments.generate else run_size)(arguments, int(arguments.side))
     found: dict[int, list[dict[str, Any]]] = {size: [] for size in sorted(arguments.sizes)}
@@ -137,8 +139,8 @@ def generate_size(arguments: argparse.Namespace, size: int) -> dict[str, Any]:
             "prompts.prompt_template": "Tell me of number {number}.",
             "prompts.chat": False,
             "sample": {"engine": {"kind": "fake"}, "max_tokens": arguments.max_tokens},
-            "compute": {"runner": arguments.runner, "shard_size": arguments.shard_size},
-        }
+            "compute": {"runner": arguments.runner},
+        } | ({"compute.shard_size": arguments.shard_size} if arguments.shard_size else {})
         begin = time.monotonic()
         rayflow.generate("fake", str(table), str(output), settings, quiet=True)
         seconds, usage = time.monotonic() - begin, resource.getrusage(resource.RUSAGE_SELF)

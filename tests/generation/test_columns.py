@@ -87,3 +87,11 @@ def test_a_delta_table_is_read_at_one_version_also_on_resume():
     assert through("new/day=2", "csv")["note"].tolist() == ["b"]
     first = rayflow.generate("fake", "new", "0.csv", PLAIN | {"prompts.revision": 0}, quiet=True)
     assert pd.read_csv(first)["note"].tolist() == ["a", "gone"]
+
+
+@pytest.mark.parametrize("feature", [("columnMapping.mode", "name"), ("enableDeletionVectors", "true")])
+def test_a_delta_table_with_the_features_of_databricks(feature):
+    table = pa.table({"note": ["b", "a", "c"], "Day": [1, 1, 2], "tags": [[{"a": "x"}], [], []]})
+    write_deltalake("new", table, partition_by="Day", configuration={f"delta.{feature[0]}": feature[1]})
+    assert through("new", "jsonl").to_dict("list") == table.sort_by("note").to_pydict()
+    assert through("new/Day=2", "csv")["note"].tolist() == ["c"]

@@ -7,6 +7,7 @@ import shutil
 import tempfile
 from dataclasses import dataclass
 from functools import cache
+from itertools import chain
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -54,7 +55,7 @@ def delta_version(path: str, revision: str | None) -> DeltaVersion | None:
 
 @cache
 def snapshot(wanted: DeltaVersion) -> Path:
-    """Its rows in the order in which their files were written. The copy lasts as long as this process."""
+    """Its rows, in an order that a resumed job finds again. The copy lasts as long as this process."""
     from deltalake.exceptions import DeltaError
 
     directory = tempfile.mkdtemp(prefix="rayflow-delta-")
@@ -65,23 +66,48 @@ def snapshot(wanted: DeltaVersion) -> Path:
     )
     filters = [tuple(map(unquote, each.partition("="))) for each in wanted.partition]
     try:
-        dataset, files = (
-            table.to_pyarrow_dataset(filters or None),
-            pa.table(table.get_add_actions()).to_pydict(),
-        )
-        times = dict(zip(map(unquote, files["path"]), files["modification_time"], strict=True))
-        with pq.ParquetWriter(path, dataset.schema) as writer:
-            for fragment in sorted(
-                dataset.get_fragments(), key=lambda each: (times.get(each.path, 0), each.path)
-            ):
-                for batch in fragment.to_batches(dataset.schema, batch_size=4096, batch_readahead=1):
-                    writer.write_batch(batch)
+        rows = _queried_rows(table, filters) if _needs_query(table) else _file_rows(table, filters)
+        with pq.ParquetWriter(path, rows.schema) as writer:
+            for batch in rows:
+                writer.write_batch(batch)
     except (DeltaError, OSError, ValueError, pa.ArrowException) as error:
         raise DataError(
             f"Version {wanted.version} of the Delta table '{wanted.root}' cannot be read: {error}. Set revision to "
             "another version, or export the table to Parquet in another directory."
         ) from None
     return path
+
+
+def _file_rows(table: Any, filters: list[tuple[str, ...]]) -> pa.RecordBatchReader:
+    """In the order in which their files were written."""
+    dataset, files = table.to_pyarrow_dataset(filters or None), pa.table(table.get_add_actions()).to_pydict()
+    times = dict(zip(map(unquote, files["path"]), files["modification_time"], strict=True))
+    fragments = sorted(dataset.get_fragments(), key=lambda each: (times.get(each.path, 0), each.path))
+    batches = (each.to_batches(dataset.schema, batch_size=4096, batch_readahead=1) for each in fragments)
+    return pa.RecordBatchReader.from_batches(dataset.schema, chain.from_iterable(batches))
+
+
+def _needs_query(table: Any) -> bool:
+    """deltalake's pyarrow reader refuses deletion vectors, and silently reads mapped columns as null."""
+    is_mapped = table.metadata().configuration.get("delta.columnMapping.mode", "none") != "none"
+    return is_mapped or bool(set(table.protocol().reader_features or ()) - {"timestampNtz"})
+
+
+def _queried_rows(table: Any, filters: list[tuple[str, ...]]) -> pa.RecordBatchReader:
+    """Sorted by all columns, because the query engine's own order varies."""
+    from deltalake import QueryBuilder
+
+    schema = pa.schema(table.schema().to_arrow())
+    conditions = [_quoted(name, '"') + " = " + _quoted(value, "'") for name, _, value in filters]
+    order = ", ".join(_quoted(name, '"') for name in schema.names)
+    query = f"SELECT * FROM data WHERE {' AND '.join(conditions) or 'true'} ORDER BY {order}"
+    return pa.RecordBatchReader.from_stream(QueryBuilder().register("data", table).execute(query)).cast(
+        schema
+    )
+
+
+def _quoted(text: str, mark: str) -> str:
+    return mark + text.replace(mark, 2 * mark) + mark
 
 
 def _open(root: Place, version: int | None) -> Any:
