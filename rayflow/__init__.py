@@ -23,7 +23,7 @@ from importlib import import_module as _import_module
 from types import ModuleType as _ModuleType
 from typing import TYPE_CHECKING
 
-from rayflow.api import Run, open, rejection_sample, run, score
+from rayflow.api import Run, evaluate, open, rejection_sample, run, score, train_reward
 from rayflow.errors import RayflowError
 from rayflow.generation.api import generate
 from rayflow.submission import SubmittedJob, submit
@@ -49,6 +49,7 @@ __all__ = [
     "Run",
     "SubmittedJob",
     "__version__",
+    "evaluate",
     "generate",
     "open",
     "refresh",
@@ -56,4 +57,5 @@ __all__ = [
     "run",
     "score",
     "submit",
+    "train_reward",
 ]

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from rayflow.storage.paths import Place, local
 from rayflow.storage.variables import typed_place
@@ -22,6 +22,9 @@ if TYPE_CHECKING:
     from numpy.typing import ArrayLike
     from rich.console import Console
 
+    from rayflow.config import JobConfig
+
+_Config = TypeVar("_Config", bound="JobConfig")
 Overrides = Mapping[str, Any] | Sequence[str]
 """{"select.beta": 0.3}, or as the command line takes them: ["select.beta=0.3", "@other.yaml"]."""
 
@@ -64,16 +67,84 @@ def run(
     """
     from rayflow import job
     from rayflow.config import RunConfig
-    from rayflow.config.load import as_overrides, load_options, plain
-    from rayflow.pipeline.run_dir import config_of, last_round
+    from rayflow.pipeline.run_dir import last_round
+
+    with _working(quiet) as console:
+        settings = _settings(config, overrides, RunConfig)
+        job.run(settings, console, force, dry_run, only, until, retry_failed)
+        return Run(last_round(settings.root))
+
+
+def evaluate(
+    config: str | os.PathLike[str] | Place | Mapping[str, Any],
+    overrides: Overrides = (),
+    *,
+    force: Sequence[str] = (),
+    retry_failed: bool = False,
+    dry_run: bool = False,
+    quiet: bool = False,
+) -> Run:
+    """Compare a policy with a baseline, as `rayflow evaluate` does. Call it again to resume.
+
+    Args:
+        config: an evaluation's YAML file, dictionary or directory. A `Run` or its directory compares the trained
+            model with the one that it started from.
+        overrides, force, retry_failed, dry_run, quiet: as in `run`.
+
+    Returns:
+        The evaluation. Its `summary` has the verdict under `choice`, and the win rates under `rewards`.
+
+    Raises:
+        RayflowError: as `run`.
+    """
+    from rayflow import job
+    from rayflow.config import RunConfig, schema_of
+    from rayflow.config.evaluate import EvaluateConfig
+    from rayflow.config.load import as_overrides
+    from rayflow.errors import ConfigError
+    from rayflow.pipeline.plans.evaluation import evaluation_config
 
     with _working(quiet) as console:
         if isinstance(config, Mapping):
-            settings = load_options(plain(config), as_overrides(overrides), RunConfig, "The configuration")
+            settings = _settings(config, overrides, EvaluateConfig)
+        elif not (place := typed_place(config)).is_dir() and schema_of(place) is RunConfig:
+            raise ConfigError(
+                f'{place} configures a run. Pass its directory, or call rayflow.run with only="evaluate".'
+            )
         else:
-            settings = config_of(typed_place(config), as_overrides(overrides), RunConfig)
-        job.run(settings, console, force, dry_run, only, until, retry_failed)
-        return Run(last_round(settings.root))
+            settings = evaluation_config(place, as_overrides(overrides))
+        job.run_other(settings, console, force, dry_run, retry_failed)
+        return Run(settings.root)
+
+
+def train_reward(
+    config: str | os.PathLike[str] | Place | Mapping[str, Any],
+    overrides: Overrides = (),
+    *,
+    force: Sequence[str] = (),
+    retry_failed: bool = False,
+    dry_run: bool = False,
+    quiet: bool = False,
+) -> Run:
+    """Train a reward model on preference pairs, as `rayflow train-reward` does. Call it again to resume.
+
+    Args:
+        config: a YAML file, its settings as a dictionary, or the directory of a training to resume.
+        overrides, force, retry_failed, dry_run, quiet: as in `run`.
+
+    Returns:
+        The training. Its `model` is the reward model, and its `summary` has the accuracy under `evaluation`.
+
+    Raises:
+        RayflowError: as `run`.
+    """
+    from rayflow import job
+    from rayflow.config.reward import RewardConfig
+
+    with _working(quiet) as console:
+        settings = _settings(config, overrides, RewardConfig)
+        job.run_other(settings, console, force, dry_run, retry_failed)
+        return Run(settings.root)
 
 
 def open(folder: str | os.PathLike[str] | Place) -> Run:
@@ -113,9 +184,11 @@ class Run:
         Raises:
             ArtifactError: it is not trained yet.
         """
-        from rayflow.pipeline.plans.stored import open_plan
+        from rayflow.errors import ArtifactError
+        from rayflow.pipeline.plans.stored import open_any
 
-        trained = open_plan(self.folder).artifacts["train"]
+        if (trained := open_any(self.folder).artifacts.get("train")) is None:
+            raise ArtifactError(f"The job in {self.folder} trains no model.")
         trained.manifest()
         return local(trained.folder / "model")
 
@@ -331,6 +404,17 @@ def score(
     from rayflow.pipeline.score_row import score_row
 
     return score_row(reward, row, responses, model)
+
+
+def _settings(
+    config: str | os.PathLike[str] | Place | Mapping[str, Any], overrides: Overrides, schema: type[_Config]
+) -> _Config:
+    from rayflow.config.load import as_overrides, load_options, plain
+    from rayflow.pipeline.run_dir import config_of
+
+    if isinstance(config, Mapping):
+        return load_options(plain(config), as_overrides(overrides), schema, "The configuration")
+    return config_of(typed_place(config), as_overrides(overrides), schema)
 
 
 @contextmanager

@@ -14,6 +14,7 @@ import numpy as np
 import pytest
 from rich.console import Console
 
+import rayflow
 from rayflow import job
 from rayflow.config import RunConfig, load_config
 from rayflow.config.reward import RewardConfig
@@ -381,3 +382,15 @@ def test_a_real_file_of_published_preferences_is_read(tiny_model, tmp_path):
     assert all(len(row.messages) == 3 for row in rows)
     assert {prompt_id(row.prompt, row.messages) for row in rows} != {row.prompt_id for row in rows}
     assert plan.artifacts["evaluate"].manifest().extra["quality"]["num_pairs"] == 30 - len(rows)
+
+
+@pytest.mark.long
+def test_python_trains_a_reward_model_that_scores(tiny_model, tmp_path):
+    data = write_preferences(tmp_path / "pairs.jsonl", num_prompts=40)
+    settings = reward_settings(tmp_path, data, tiny_model, "classifier")
+    training = rayflow.train_reward(settings, {"train.num_epochs": 1}, quiet=True)
+    assert training.summary["num_pairs"] + training.summary["evaluation"]["num_pairs"] == 40
+    rewards = rayflow.score(
+        {"kind": "classifier", "model": str(training.model)}, {"prompt": "Hi"}, ["a", "b c"]
+    )
+    assert np.isfinite(rewards).all() and rewards[0] != rewards[1]

@@ -4,8 +4,9 @@ import json
 
 import pytest
 
-from tests.starts.test_table import command
+import rayflow
 
+pytestmark = pytest.mark.long
 TEAMS = ["Billing"] * 40 + ["Login", "Shipping"] * 20
 
 
@@ -25,10 +26,9 @@ def evaluated(directory, model, policy, baseline):
         "rewards": {"label": {"kind": "exact"}},
         "compute": {"runner": "local"},
     }
-    (directory / "evaluate.yaml").write_text(json.dumps(settings | sides))
-    command("evaluate", str(directory / "evaluate.yaml"))
-    summary = json.loads((directory / "teams/summary.json").read_text())
-    return summary["choice"], (directory / "teams/report.html").read_text()
+    evaluation = rayflow.evaluate(settings | sides, quiet=True)
+    assert rayflow.evaluate(evaluation, quiet=True) == evaluation
+    return evaluation.summary["choice"], evaluation.report.read_text()
 
 
 def test_a_perfect_classifier_is_better_and_not_off_topic(tmp_path, tiny_model):
@@ -40,5 +40,5 @@ def test_a_perfect_classifier_is_better_and_not_off_topic(tmp_path, tiny_model):
 @pytest.mark.parametrize("baseline", [TEAMS, [f"I see {i} teams" for i in range(80)]])
 def test_one_label_for_all_is_never_called_better(tmp_path, tiny_model, baseline):
     choice, page = evaluated(tmp_path, tiny_model, ["Billing"] * 80, baseline)
-    assert not choice["better"] and choice["broken"]
+    assert not choice["better"] and "Billing" in " ".join(choice["reasons"].values())
     assert "The policy is better" not in page and "it is better" not in page
