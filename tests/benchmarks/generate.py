@@ -88,6 +88,7 @@ def _ray_data_llm(model: str, table: str, template: str) -> None:
         placement_group_config={"bundles": [{"CPU": 1, "GPU": 0}]},
         tokenize_stage=False,  # the engine does both, which saves starting two actors
         detokenize_stage=False,
+        log_engine_metrics=False,  # they need Ray Serve's packages
     )
     processor = build_processor(
         config,

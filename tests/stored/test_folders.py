@@ -16,6 +16,12 @@ from tests.stored.conftest import User
 JOBS = ("finished", "finished-evaluation", "killed-sampling", "killed-training", "killed-on-ray", "reward")
 ROUNDS = ("rounds/round-1", "rounds/round-2")
 DATA = ("prompts", "sample", "score", "select", "pair", "reference")
+NEEDED = "A gain of this size takes about 12 evaluation prompts to confirm."
+REWORDED = {
+    "Add evaluation prompts to confirm it, or training prompts to enlarge it.": NEEDED,
+    "which may be chance.": f"which may be chance. {NEEDED}",
+}
+"""The advice of stored verdicts, and today's."""
 
 
 def holds(old: Any, new: Any, path: str = "") -> None:
@@ -28,6 +34,8 @@ def holds(old: Any, new: Any, path: str = "") -> None:
     elif isinstance(old, list):  # a cost among its entries is summed in the order in which answers arrive
         for place, (before, after) in enumerate(zip(old, new, strict=True)):
             holds(before, after, f"{path}[{place}]")
+    elif isinstance(old, str):
+        assert new in {old, *(old.replace(*each) for each in REWORDED.items())}, path
     else:
         assert new == (pytest.approx(old) if isinstance(old, float) else old), path
 
