@@ -77,7 +77,7 @@ def _ray_data_llm(model: str, table: str, template: str) -> None:
     import ray
     from ray.data.llm import build_processor, vLLMEngineProcessorConfig
 
-    os.environ |= {"RAY_USAGE_STATS_ENABLED": "0", "OMP_NUM_THREADS": str(os.cpu_count())}
+    os.environ |= {"RAY_USAGE_STATS_ENABLED": "0", "OMP_NUM_THREADS": str(len(os.sched_getaffinity(0)))}
     with without_metadata_queries():
         ray.init(num_cpus=8, include_dashboard=False)  # each of its stages reserves a CPU
     engine = VllmEngine(VllmEngine.Config(max_model_len=CONTEXT))._arguments(model, is_cpu=True)

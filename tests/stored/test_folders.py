@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -16,12 +17,10 @@ from tests.stored.conftest import User
 JOBS = ("finished", "finished-evaluation", "killed-sampling", "killed-training", "killed-on-ray", "reward")
 ROUNDS = ("rounds/round-1", "rounds/round-2")
 DATA = ("prompts", "sample", "score", "select", "pair", "reference")
-NEEDED = "A gain of this size takes about 12 evaluation prompts to confirm."
-REWORDED = {
-    "Add evaluation prompts to confirm it, or training prompts to enlarge it.": NEEDED,
-    "which may be chance.": f"which may be chance. {NEEDED}",
-}
-"""The advice of stored verdicts, and today's."""
+ADVICE = re.compile(r" (Add evaluation prompts to confirm it, .*? it|A gain of this size .*? to confirm)\.")
+"""What follows a gain that may be chance, in stored verdicts and today."""
+BOUND = re.compile(r"\.(gains|second_opinions)\b.*\.(low|high)")
+"""A report computes these intervals anew. Before 0.6.0 they were too narrow on few prompts."""
 
 
 def holds(old: Any, new: Any, path: str = "") -> None:
@@ -35,7 +34,9 @@ def holds(old: Any, new: Any, path: str = "") -> None:
         for place, (before, after) in enumerate(zip(old, new, strict=True)):
             holds(before, after, f"{path}[{place}]")
     elif isinstance(old, str):
-        assert new in {old, *(old.replace(*each) for each in REWORDED.items())}, path
+        assert ADVICE.sub("", new) == ADVICE.sub("", old), path
+    elif BOUND.fullmatch(path) and old is not None:
+        assert new <= old + 1e-9 if path.endswith("low") else new >= old - 1e-9, path
     else:
         assert new == (pytest.approx(old) if isinstance(old, float) else old), path
 

@@ -18,7 +18,7 @@ from rayflow.selection.rejection import RejectionSampling
 from rayflow.storage import artifact
 from rayflow.storage.versions import Format
 from tests.stored.conftest import User, newest_only
-from tests.stored.test_folders import assert_all_stored
+from tests.stored.test_folders import assert_all_stored, holds
 
 FINISHED = Path("runs/finished")
 
@@ -55,12 +55,7 @@ def test_a_stage_in_the_middle_of_the_plan_leaves_the_others(user: User) -> None
             path.rename(path.with_name(f"{int(path.name[:2]) + 1:02d}{path.name[2:]}"))
     before = user.json("runs/finished/summary.json")
     assert_all_stored(user.calls("run", "run.yaml"), FINISHED)
-    after = user.json("runs/finished/summary.json")
-    del before["notes"], before["rayflow_version"]  # notes may be worded anew
-    for name, told in before.items():
-        now = after[name]
-        # A later version may tell more.
-        assert told == ({key: now[key] for key in told} if isinstance(told, dict) else now), name
+    holds(before, user.json("runs/finished/summary.json"))
     user.calls("verify", "runs/finished")
     user.calls("evaluate", "runs/finished", "--set", "interval.num_resamples=100")
 
