@@ -60,7 +60,7 @@ def test_what_a_reader_must_know_follows_from_the_numbers(data):
     assert "were truncated at the length limit" in found and "2 rows failed" in found
     assert "The policy's responses are" in found and "too narrow" not in found
     few = example.finished(12)
-    assert any("12 prompts the intervals are too narrow" in note for note in notes(few))
+    assert any("12 prompts most intervals are too narrow" in note for note in notes(few))
     titles = ["Win rate, proxy", "Length-controlled", "Judge's win rate", "KL from the SFT policy"]
     assert [card.title for card in cards(data)] == titles
     assert "by this judge it is better" in lead(data)

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 
 from rayflow.errors import ArtifactError, DataError
+from rayflow.sources.files.csv_reader import SheetRow
 from rayflow.sources.files.readers import values_of
 from rayflow.sources.files.suffixes import is_table
 from rayflow.storage.encoding import read_text
@@ -124,7 +125,7 @@ def _of_page(path: Place, text: str, key: dict[str, Any]) -> list[Said]:
 
 def _of_table(path: Place, key: dict[str, Any]) -> list[Said]:
     """Also as Mechanical Turk names its columns: `Input.task_id`, `Answer.quality_a`, `WorkerId`."""
-    rows = [row for _, row in values_of(local(path))]
+    rows = [row for _, row in values_of(local(path)) if not (isinstance(row, SheetRow) and row.is_empty)]
     names = {_plain(name): name for row in rows[:1] for name in row}
     letters = [letter.lower() for letter in LETTERS[: len(key["systems"])]]
     rater = next((names[name] for name in _RATER if name in names), None)
