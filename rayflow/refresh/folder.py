@@ -30,7 +30,6 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal
 
-from rayflow.config.refresh import INITIAL_DAY
 from rayflow.errors import ArtifactError
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import PROBE, probe
@@ -307,6 +306,8 @@ class RefreshFolder:
 
     def finished_days(self) -> list[str]:
         """The days that have been done, ISO, in order."""
+        from rayflow.config.refresh import INITIAL_DAY  # the viewer starts without the slow settings
+
         return sorted({name[:-5] for name in names_in(self.days) if name.endswith(".json")} - {INITIAL_DAY})
 
     @property
