@@ -63,7 +63,7 @@ def test_what_a_reader_must_know_follows_from_the_numbers(data):
     assert any("12 prompts most intervals are too narrow" in note for note in notes(few))
     titles = ["Win rate, proxy", "Length-controlled", "Judge's win rate", "KL from the SFT policy"]
     assert [card.title for card in cards(data)] == titles
-    assert "by this judge it is better" in lead(data)
+    assert "wins 78.2%" in lead(data) and "better" not in lead(data), "only a verdict may say that"
 
 
 def test_a_policy_that_no_longer_stops_is_told(data):
