@@ -55,7 +55,7 @@ class AnswersSection:
     def figures(self) -> list[Figure]:
         """Accuracy against the fraction kept."""
         points = [(each.fraction, each.accuracy) for each in self.confidence]
-        frame = Frame((0.0, 1.03), (max(0.0, min(y for _, y in points) - 0.1), 1.02), 640, 260)
+        frame = Frame((0.0, 1.03), (max(0.0, min(y for _, y in points) - 0.1), 1.02), 420, 220)
         marks = [
             plane.Mark(*p, "", f"confidence {k.min_confidence:.4f}")
             for p, k in zip(points, self.confidence, strict=True)
