@@ -23,7 +23,7 @@ from rayflow.generation.columns import InputTable
 from rayflow.generation.writers import write_table
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows as read_stored
-from rayflow.sources.base import EMPTY_PROMPT
+from rayflow.sources.base import EMPTY_PROMPT, WRONG_TYPE
 from rayflow.sources.row_reader import RowReader
 from rayflow.storage.artifact import each_shard
 from rayflow.storage.files import replacing, write_json, writing
@@ -136,7 +136,7 @@ def _rows(
     config: GenerateConfig, table: InputTable, index: sqlite3.Connection, counts: Counter[str]
 ) -> Iterator[dict[str, Any]]:
     (source,), columns = config.sources, config.added_columns
-    by_row = groupby(RowReader(source, prompts_only=True), key=lambda each: each[0])
+    by_row = groupby(RowReader(source, prompts_only=True, ids_only=True), key=lambda each: each[0])
     records = ([record for _, record in own][-1] for _, own in by_row)
     for row, is_empty in table.rows():
         if is_empty:
@@ -145,7 +145,10 @@ def _rows(
             fault, cells = _failed(config, record.reason, record.detail)
         else:
             found = index.execute("SELECT cells FROM added WHERE prompt_id = ?", [record.prompt_id])
-            fault, cells = json.loads(found.fetchone()[0])
+            entry = found.fetchone()
+            fault, cells = (
+                json.loads(entry[0]) if entry else _failed(config, WRONG_TYPE, "a cell cannot be read")
+            )
         if not row.keys().isdisjoint(columns):
             check_columns(config, row)
         counts[fault] += 1

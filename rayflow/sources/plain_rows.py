@@ -11,13 +11,13 @@ from rayflow.sources import limits
 from rayflow.sources.columns.conversations import marked_dialogue, stored_conversation, templated_dialogue
 from rayflow.sources.columns.names import KNOWN, TOOLS_AND_IMAGES, WRAPPED, is_empty, standard
 from rayflow.sources.layouts.fields import text
-from rayflow.sources.metadata import metadata_of
+from rayflow.sources.metadata import EXPORTED, metadata_of
 from rayflow.sources.options import PromptSource
 from rayflow.sources.prompt_template import IN_TEMPLATE, filled, template_fields
 from rayflow.sources.published import GYM_REQUEST
 
 _WITH_ROLE = frozenset(
-    {*(name for names in KNOWN.values() for name in names), *TOOLS_AND_IMAGES, *WRAPPED, GYM_REQUEST}
+    {*(name for names in KNOWN.values() for name in names), *TOOLS_AND_IMAGES, GYM_REQUEST}
 )
 _SHORTEST = 20
 """A shorter question may stand for an empty cell, as "n/a" does."""
@@ -37,13 +37,15 @@ class PlainRows:
 
     @staticmethod
     def fits(source: PromptSource) -> bool:
-        is_chat = source.chat is not False and source.assistant_turns != "each"
+        is_whole = source.assistant_turns != "each"
         has_no_names = not (source.paths or source.split) and source.layout.kind == "auto"
-        return bool(source.prompt_template) and is_chat and has_no_names and source.reader_version > 3
+        return bool(source.prompt_template) and is_whole and has_no_names and source.reader_version > 3
 
-    def prompt(self, row: dict[str, Any], from_table: bool) -> Prompt | None:
+    def prompt(self, row: dict[str, Any], from_table: bool, with_metadata: bool = True) -> Prompt | None:
         """None for a row that needs the general reader."""
         if not self._has_plain_columns(tuple(row)):
+            return None
+        if any(isinstance(row[name], dict) for name in WRAPPED.keys() & row.keys()):
             return None
         for cell in map(row.get, self.roles):
             if is_empty(cell) or isinstance(cell, list | dict) or str(cell).lstrip()[:1] in "[{":
@@ -52,13 +54,17 @@ class PlainRows:
         is_dialogue = stored_conversation(asked) or marked_dialogue(asked) or templated_dialogue(asked)
         if is_dialogue or not _SHORTEST < len(asked) < limits.MAX_TEXT_CHARACTERS // 2:
             return None
-        messages: tuple[Message, ...] = ({"role": "user", "content": text(asked, "messages.content")},)
+        asked = text(asked, "prompt" if self._source.chat is False else "messages.content")
+        plain = asked if self._source.chat is False else None
+        messages: tuple[Message, ...] = () if plain else ({"role": "user", "content": asked},)
         fields: dict[str, Any] = {
-            "prompt_id": prompt_id(None, messages),
-            "prompt": None,
+            "prompt_id": prompt_id(plain, messages),
+            "prompt": plain,
             "messages": messages,
             "target": None,
         }
+        if not with_metadata:
+            return Prompt(**fields)
         metadata = metadata_of(
             row, Prompt(**fields), self.roles, source=self._source.task, from_table=from_table
         )
@@ -66,6 +72,8 @@ class PlainRows:
 
     def _are_plain(self, columns: tuple[str, ...]) -> bool:
         others = {standard(name) for name in columns if name not in self.roles}
-        return self.roles.keys() <= set(columns) and (
-            not self._source.detect_columns or others.isdisjoint(_WITH_ROLE)
+        return (
+            EXPORTED not in columns
+            and self.roles.keys() <= set(columns)
+            and (not self._source.detect_columns or others.isdisjoint(_WITH_ROLE))
         )

@@ -80,6 +80,7 @@ class RowReader:
         prompts_only: take no more of a row than its prompt and target.
         of_one: take answers as they stand, and refuse rows whose responses are not from one author.
         labelled: make responses of single answers that a label calls good or bad (see `LabelledExample`).
+        ids_only: the caller reads only each record's id, so metadata and `checks` may be missing.
 
     Attributes:
         checks: of the last usable row (see `checks_of`).
@@ -92,7 +93,9 @@ class RowReader:
         prompts_only: bool = False,
         of_one: bool = False,
         labelled: bool = False,
+        ids_only: bool = False,
     ) -> None:
+        self._ids_only = ids_only
         self._source, self._look, self._prompts_only, self._of_one = source, look, prompts_only, of_one
         self._layout: Layout = build("layout", source.layout)
         self._own = is_plug_in(self._layout) or getattr(self._layout, "reads_as_written", False)
@@ -126,8 +129,8 @@ class RowReader:
                 self._is_columnar = form_of(row.path.name) in _COLUMNAR
             where = f"{row.path}, row {row.number}"
             try:
-                if self._plain and (prompt := self._plain.prompt(row.values, from_table)):
-                    self.checks = checks_of(row.values, self._plain.roles)
+                if self._plain and (prompt := self._plain.prompt(row.values, from_table, not self._ids_only)):
+                    self.checks = "" if self._ids_only else checks_of(row.values, self._plain.roles)
                     yield where, self._with_unit(prompt, row.values)
                     continue
                 self._check_labelled(row.values)
