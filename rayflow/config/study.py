@@ -42,11 +42,13 @@ class RowOptions(Options):
         group: where the method's responses come from. It sets the color in plots.
         settings: overrides by dotted path, such as {train.loss.gamma: 0.1}. A block that has a `kind` replaces the
             entire block.
+        num_seeds: run this method with only the first so many of the study's `seeds`. If unset, with all of them.
     """
 
     title: str
     group: Literal["direct", "sft", "rso", "other"] = "other"
     settings: dict[str, Any] = {}
+    num_seeds: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
 
 
 class SweepOptions(Options):
@@ -161,9 +163,19 @@ class StudyConfig(JobConfig):
                 title=f"{self.rows[sweep.row].title}, {key} {value:g}",
                 group=self.rows[sweep.row].group,
                 settings={**self.rows[sweep.row].settings, sweep.setting: value},
+                num_seeds=self.rows[sweep.row].num_seeds,
             )
             for key, sweep in self.sweeps.items()
             for value, name in sweep.named(key).items()
             if name not in self.rows
         }
         return {**self.rows, **swept}
+
+    def seeds_of(self, row: str) -> tuple[int, ...]:
+        """The seeds that a row is run with."""
+        return self.seeds[: self.all_rows[row].num_seeds]
+
+    @property
+    def replicates(self) -> list[tuple[str, int]]:
+        """Each row with each of its seeds, in the order in which they are run."""
+        return [(name, seed) for seed in self.seeds for name in self.all_rows if seed in self.seeds_of(name)]

@@ -65,4 +65,4 @@ def accept_code(stages: dict[Place, Changes]) -> None:
 
 
 def _rows(study: Study) -> list[tuple[str, int]]:
-    return [(name, seed) for name in study.config.all_rows for seed in study.config.seeds]
+    return [(name, seed) for name in study.config.all_rows for seed in study.config.seeds_of(name)]

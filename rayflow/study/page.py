@@ -127,7 +127,7 @@ def page(found: StudyResults) -> str:
 
 def lead(found: StudyResults) -> str:
     """The result in two sentences."""
-    total = len(found.config.all_rows) * len(found.config.seeds)
+    total = len(found.config.replicates)
     if not found.rows:
         return "No row has been evaluated yet."
     best = max(found.rows.values(), key=lambda row: row.wins["gold"].mean)
@@ -194,9 +194,11 @@ def notes(found: StudyResults) -> list[str]:
     shared = "the preferences, the proxy and the samples" if found.config.parts.proxy else "the samples"
     judged = "If a row trains on the gold reward, its win rate shows only how well it optimizes that reward."
     if "proxy" in rewards_of(found.rows):
-        judged = (
-            "Most rows optimize the proxy reward, so proxy win rates are optimistic. The gold reward is the one "
-            "that generated the preferences."
+        judged = "Most rows optimize the proxy reward, so proxy win rates are optimistic. "
+        judged += (
+            "The gold reward is the one that generated the preferences."
+            if found.config.parts.proxy
+            else "The gold reward is an independent measure."
         )
     remarks = [
         "Win rates are against samples of the SFT policy on held-out prompts; a tie counts as half. Intervals "

@@ -84,7 +84,7 @@ class StudyRun:
             shared = build_run_plan(self._shared(known))
             self._run(shared, shared.shared)
             self._stock()
-            todo = [(name, seed) for seed in config.seeds for name in config.all_rows]
+            todo = config.replicates
             started, done = time.monotonic(), 0
             for number, (name, seed) in enumerate(todo, start=1):
                 fresh = self._row(name, seed, known)
@@ -165,7 +165,9 @@ class StudyRun:
         scored: dict[str, Plan] = {}  # by what the candidates are made from
         self._console.print("\n[bold]gold rewards of the candidates[/]")
         for name in config.all_rows:
-            runs = [build_run_plan(filled(self._study.row(name, seed), known)) for seed in config.seeds]
+            runs = [
+                build_run_plan(filled(self._study.row(name, seed), known)) for seed in config.seeds_of(name)
+            ]
             # Given responses have no score stage to repeat; further draws are not among the gold run's candidates.
             if not {"score", "pair"} <= set(runs[0].stages) or runs[0].method.num_resamples:
                 continue
@@ -254,7 +256,7 @@ def check_results(study: Study) -> None:
         return
     known = known_words(study)
     for name in study.config.all_rows:
-        for seed in study.config.seeds:
+        for seed in study.config.seeds_of(name):
             if result_path(study.config.root, name, seed).exists():
                 with contextlib.suppress(ModelError, DataError):
                     check_result(study, name, seed, known)
@@ -273,7 +275,7 @@ def _check(path: Place, identity: dict[str, Any]) -> None:
 def stored_results(study: Study) -> Iterator[RowResult]:
     """The results that are there, row by row."""
     for name in study.config.all_rows:
-        for seed in study.config.seeds:
+        for seed in study.config.seeds_of(name):
             path = result_path(study.config.root, name, seed)
             if path.exists():
                 yield RowResult.from_json(read_json(path))
@@ -349,7 +351,7 @@ def dry_run(study: Study, console: Console) -> None:
     for name, row in config.all_rows.items():
         done = [
             result_path(config.root, name, seed).exists() and (name, seed) not in outdated
-            for seed in config.seeds
+            for seed in config.seeds_of(name)
         ]
         measured += sum(done)
         table.add_row(Text(name), Text(row.title), *("done" if there else "to do" for there in done))
@@ -358,7 +360,7 @@ def dry_run(study: Study, console: Console) -> None:
         console.print(f"preferences  {_state(study.preferences_file.exists())}")
         console.print(f"proxy        {_state(made)}\n")
     console.print(table)
-    console.print(f"\n{measured} of {len(config.all_rows) * len(config.seeds)} rows done.")
+    console.print(f"\n{measured} of {len(config.replicates)} rows done.")
     print_needs(first, _needs(study, first, made), console)
     if not made:
         told = "Stages that read the preferences or the proxy can be fully checked only once those exist."
@@ -385,7 +387,7 @@ def _needs(study: Study, preferences: Plan, made: bool) -> list[Need]:
     shared = build_run_plan(filled(study.base(), known))
     total = {f"shared: {need.stage}": need for need in needs(shared, only=shared.shared)}
     for name in config.all_rows:
-        for seed in config.seeds:
+        for seed in config.seeds_of(name):
             if result_path(config.root, name, seed).exists():
                 continue
             plan = build_run_plan(filled(study.row(name, seed), known))
