@@ -252,8 +252,8 @@ def _report(plan: Plan, console: Console) -> tuple[Place, str]:
     if isinstance(plan.config, RunConfig) and (model := trained_model(plan)) is not None:
         console.print(f"[bold]Model:[/] {verbatim(model)}", soft_wrap=True)
         if stored_choice(plan.config.root)["verdict"] != Outcome.WORSE:
-            command = serve_command(model, plan.config.policy_engine)
-            console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
+            if command := serve_command(model, plan.config.policy_engine):
+                console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
             command = (
                 f"rayflow generate {shlex.quote(str(plan.config.root))} --data new.csv --output answers.csv"
             )

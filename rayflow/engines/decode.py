@@ -18,10 +18,12 @@ from typing import Any
 
 import torch
 from torch import Tensor
+from torch.nn.utils.rnn import pad_sequence
 
 from rayflow.engines.base import SamplingOptions
 from rayflow.engines.structured import GrammarMask
 from rayflow.errors import DataError, ModelError
+from rayflow.models.encoder_decoder import EncodedPrompts, decoder_start_token_id
 from rayflow.runtime.activity import count_step
 
 _CACHES = ("past_key_values", "cache_params", "cache")
@@ -61,6 +63,8 @@ class Decoder:
     Raises:
         ModelError: the model keeps no cache between tokens.
     """
+
+    _first_token: int | None = None
 
     def __init__(self, model: Any, eos_ids: list[int]) -> None:
         parameters = inspect.signature(model.forward).parameters
@@ -103,13 +107,16 @@ class Decoder:
         logprobs = torch.zeros(uniforms.shape, dtype=torch.float32, device=device)
         lengths = torch.zeros(len(owners), dtype=torch.int64, device=device)
         ended = torch.zeros(len(owners), dtype=torch.bool, device=device)
-        ids, mask = (each.to(device) for each in left_padded(prompts))
-        logits, cache = self._forward(ids, mask, None)
+        ids, mask, cache = self._inputs(prompts)
+        logits, cache = self._forward(ids, mask, cache)
         cache.reorder_cache(owners)
         seen = None if sampling.repetition_penalty == 1 else _seen(ids, mask, logits.shape[-1])[owners]
         logits, mask, rows = logits[owners], mask[owners], torch.arange(len(owners), device=device)
         for step in range(sampling.max_tokens):
             banned = self._eos if step < sampling.min_tokens else None
+            if step == 0 and self._first_token is not None:
+                vocabulary = torch.arange(logits.shape[-1], device=device)
+                banned = vocabulary[vocabulary != self._first_token]
             if grammar is not None:
                 grammar.apply(logits, rows)
             token, logprob = draw(
@@ -138,8 +145,12 @@ class Decoder:
     @torch.inference_mode()
     def next_logits(self, prompts: list[Tensor]) -> Tensor:
         """[p, V] float32, the logits of the token after each prompt [P_i] int64."""
+        return self._forward(*self._inputs(prompts))[0]
+
+    def _inputs(self, prompts: list[Tensor]) -> tuple[Tensor, Tensor, Any]:
+        """The arguments of the first `_forward`."""
         ids, mask = (each.to(self._model.device) for each in left_padded(prompts))
-        return self._forward(ids, mask, None)[0]
+        return ids, mask, None
 
     def _forward(self, ids: Tensor, mask: Tensor, cache: Any) -> tuple[Tensor, Any]:
         """Logits [b, V] float32 behind the last of `ids` [b, T]; `mask` [b, ..T] covers what is cached, too."""
@@ -153,6 +164,23 @@ class Decoder:
             **{name: known[name] for name in self._takes},
         )
         return output.logits[:, -1].float(), output[self._cache]
+
+
+class Seq2SeqDecoder(Decoder):
+    """The same for an encoder-decoder. As in transformers, the repetition penalty ignores the prompt."""
+
+    def __init__(self, model: Any, eos_ids: list[int]) -> None:
+        super().__init__(model, eos_ids)
+        self._start = decoder_start_token_id(model)
+        self._first_token = model.generation_config.forced_bos_token_id
+
+    def _inputs(self, prompts: list[Tensor]) -> tuple[Tensor, Tensor, Any]:
+        ids = pad_sequence(prompts, batch_first=True, padding_value=-1).to(self._model.device)
+        start = ids.new_full((len(prompts), 1), self._start)
+        return start, torch.ones_like(start), EncodedPrompts.of(self._model, ids, (ids >= 0).long())
+
+    def _forward(self, ids: Tensor, mask: Tensor, cache: Any) -> tuple[Tensor, Any]:
+        return cache.logits(self._model, ids, use_cache=True)[:, -1].float(), cache
 
 
 def left_padded(prompts: list[Tensor]) -> tuple[Tensor, Tensor]:
@@ -235,7 +263,7 @@ def use_grouped_attention(model: Any) -> None:
     from transformers import AttentionInterface, AttentionMaskInterface
     from transformers.masking_utils import sdpa_mask
 
-    if model.config._attn_implementation == "sdpa":
+    if model.config._attn_implementation == "sdpa" and not model.config.is_encoder_decoder:
         AttentionInterface.register(NAME, grouped_attention)
         AttentionMaskInterface.register(NAME, sdpa_mask)
         model.set_attn_implementation(NAME)

@@ -109,7 +109,7 @@ class TransformersEngine:
             )
         except (OSError, ValueError) as error:
             raise ModelError(f"transformers cannot load '{path}': {error}") from error
-        from rayflow.engines.decode import Decoder, use_grouped_attention
+        from rayflow.engines.decode import Decoder, Seq2SeqDecoder, use_grouped_attention
 
         if options.device == "auto":
             place(loaded)
@@ -118,7 +118,8 @@ class TransformersEngine:
         self._model = loaded.eval()
         use_grouped_attention(self._model)
         self._responses = ResponseDecoder(self._tokenizer, self._model.generation_config.eos_token_id)
-        self._decoder = Decoder(self._model, self._responses.stop_token_ids)
+        decoder = Seq2SeqDecoder if loaded.config.is_encoder_decoder else Decoder
+        self._decoder = decoder(self._model, self._responses.stop_token_ids)
         self._waiting: deque[_Request] = deque()
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="generate")
 

@@ -20,7 +20,7 @@ from rayflow.errors import ArtifactError, ConfigError
 from rayflow.evaluation.verdict import Outcome
 from rayflow.generation.output import check_columns
 from rayflow.generation.plan import build_generation_plan
-from rayflow.models.resolve import NO_MODEL, check_model_folder, file_of, resolve_model
+from rayflow.models.resolve import NO_MODEL, check_model_folder, file_of, is_encoder_decoder, resolve_model
 from rayflow.pipeline.data_versions import with_data_versions
 from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.prompt_format import (
@@ -64,6 +64,7 @@ def generation_config(
         settings = {"name": _UNNAMED} | _inherited(source, place, console)
         if "runs_dir" not in settings:
             _refuse_code(settings, overrides)
+        _prefer_transformers(settings)
         if any(each.startswith("prompts.prompt_template=") for each in overrides):
             settings.get("prompts", {}).get("columns", {}).pop("prompt", None)
         config = load_options(as_written(settings), overrides, GenerateConfig, "The generation")
@@ -94,6 +95,13 @@ def _inherited(source: str, place: Place, console: Console) -> dict[str, Any]:
     if RefreshFolder.is_one(plan.config.root.parent):
         return _of_refresh(RefreshFolder.open(plan.config.root.parent), str(trained))
     return _of_run(plan.config, str(trained), root, format_of_run(plan))
+
+
+def _prefer_transformers(settings: dict[str, Any]) -> None:
+    """vLLM runs no encoder-decoder. It is the default, also of an SFT run that never sampled."""
+    sample = settings.get("sample", {})
+    if sample.get("engine", {}).get("kind", "vllm") == "vllm" and is_encoder_decoder(settings["model"]):
+        settings["sample"] = sample | {"engine": {"kind": "transformers"}}
 
 
 def _of_refresh(folder: RefreshFolder, model: str) -> dict[str, Any]:

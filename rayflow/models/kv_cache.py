@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any
 
+from rayflow.models.encoder_decoder import text_settings
 from rayflow.models.resolve import config_path
 from rayflow.storage.files import read_json
 
@@ -54,7 +55,7 @@ def kv_cache(model: str) -> KvCache | None:
 
 def cache_of(config: Mapping[str, Any]) -> KvCache | None:
     """From the content of a config.json."""
-    text = config.get("text_config") or config
+    text = text_settings(config)
 
     def setting(*names: str) -> int:
         return next((text[name] for name in names if isinstance(text.get(name), int) and text[name]), 0)

@@ -17,7 +17,15 @@ from rayflow.models.quantization import (
     dequantized_tensors,
     needs_own_kernels,
 )
-from rayflow.models.resolve import adapter_tensors, base_of, fetched, file_of, loadable, read_config
+from rayflow.models.resolve import (
+    adapter_tensors,
+    base_of,
+    fetched,
+    file_of,
+    is_encoder_decoder,
+    loadable,
+    read_config,
+)
 from rayflow.models.vocabulary import guard_embeddings
 from rayflow.runtime.hardware import computed_in, keep_freed_memory, warm_up_vector_math
 from rayflow.storage.files import read_json
@@ -180,7 +188,7 @@ def load_policy(
     base = base_of(model) or model
     if not trust_remote_code:
         check_quantization(model, for_training=trainable)
-    auto = AutoModelForCausalLM if trust_remote_code else loader_of(base)[0]
+    auto = AutoModelForCausalLM if trust_remote_code and not is_encoder_decoder(base) else loader_of(base)[0]
     loaded = _load_checkpoint(
         auto, base, fetched(base), dtype, trust_remote_code=trust_remote_code, **arguments
     )
@@ -262,21 +270,25 @@ def loader_of(model: str) -> tuple[Any, dict[str, Any]]:
     Raises:
         ModelError: it is no model that continues texts.
     """
-    from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
+    from transformers import AutoModelForCausalLM, AutoModelForImageTextToText, AutoModelForSeq2SeqLM
     from transformers.models.auto.modeling_auto import (
         MODEL_FOR_CAUSAL_LM_MAPPING_NAMES,
         MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING_NAMES,
+        MODEL_FOR_SEQ_TO_SEQ_CAUSAL_LM_MAPPING_NAMES,
     )
 
     config = read_config(model)
     arguments = dequantize_arguments(model)
+    # First, because BART also has a causal class, which would drop the encoder.
+    if config.is_encoder_decoder and config.model_type in MODEL_FOR_SEQ_TO_SEQ_CAUSAL_LM_MAPPING_NAMES:
+        return AutoModelForSeq2SeqLM, arguments
     if config.model_type in MODEL_FOR_CAUSAL_LM_MAPPING_NAMES:
         return AutoModelForCausalLM, arguments
     if config.model_type in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING_NAMES:  # Ministral 3 and others that see
         return AutoModelForImageTextToText, arguments
     raise ModelError(
         f"Model '{model}' ({config.model_type}) is not a causal language model in transformers. Use a decoder-only "
-        "language model."
+        "language model, or an encoder-decoder such as T5."
     )
 
 

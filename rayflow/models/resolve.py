@@ -540,6 +540,12 @@ def config_path(model: str) -> Path | None:
     return found if found is not None and found.is_file() else None
 
 
+def is_encoder_decoder(model: str) -> bool:
+    """By its config.json; False where that cannot be had."""
+    path = config_path(model)
+    return path is not None and bool(read_json(path).get("is_encoder_decoder"))
+
+
 def num_experts(config: Mapping[str, Any]) -> int:
     """How many experts each layer of a mixture has, by its config.json; 0: the model is none."""
     text = config.get("text_config") or config

@@ -22,7 +22,7 @@ from rayflow.config.reward import RewardConfig
 from rayflow.core import formatting as words
 from rayflow.core.options import KindOptions
 from rayflow.errors import RayflowError
-from rayflow.models.resolve import ADAPTER, adapter_config, base_of, is_hub_id
+from rayflow.models.resolve import ADAPTER, adapter_config, base_of, is_encoder_decoder, is_hub_id
 from rayflow.models.vllm.served_adapter import is_misread_by_vllm
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.prompt_format import FILE as FORMAT_FILE
@@ -176,7 +176,12 @@ def _server(model: str, tensor_parallel: int) -> str:
 
 
 def serve_command(model: Place, engine: KindOptions | None = None) -> str:
-    """The command that serves a run's model or adapter on this machine, on as many GPUs as its `engine` had."""
+    """The command that serves a run's model or adapter on this machine, on as many GPUs as its `engine` had.
+
+    It is empty for an encoder-decoder, which vLLM does not serve.
+    """
+    if is_encoder_decoder(str(model)):
+        return ""
     gpus = getattr(engine, "tensor_parallel_size", 1)
     if isinstance(model, Bucket):
         return f"copy that directory to this machine, and run {_server('DIRECTORY', gpus)}"

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from rayflow.models.encoder_decoder import text_settings
 from rayflow.models.kv_cache import cache_of
 from rayflow.models.resolve import num_experts
 
@@ -88,7 +89,7 @@ class Activations:
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> Activations:
         """From the content of a config.json."""
-        text = config.get("text_config") or config
+        text = text_settings(config)
 
         def setting(*names: str) -> int:
             return next((text[name] for name in names if isinstance(text.get(name), int) and text[name]), 0)
@@ -142,6 +143,7 @@ class Activations:
 
         recurrent_layers = cache.recurrent_layers if cache else 0
         is_eager = bool(text.get("attn_logit_softcapping")) or family == "gpt_oss"
+        is_eager |= "relative_attention_num_buckets" in text  # T5's position bias is as large as the scores
         return cls(
             attention_layers=setting("num_hidden_layers", "n_layer") - recurrent_layers,
             attention=_MARGIN * (rest + attention + (4 * queries if is_eager else 0)),

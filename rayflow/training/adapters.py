@@ -39,6 +39,11 @@ def check_start(source: str, options: AdapterOptions | None, config: Mapping[str
     """
     if base_of(source) is not None:
         _check_goes_on(source, options)
+    if options is not None and config.get("is_encoder_decoder"):
+        raise ModelError(
+            f"train.adapter is not supported for '{source}', which is an encoder-decoder. Use full fine-tuning "
+            "(train.adapter: null)."
+        )
     if options is not None and num_experts(config):
         raise ModelError(
             f"train.adapter cannot adapt the experts of '{source}', which hold most of its weights. Use full "

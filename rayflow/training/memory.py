@@ -26,6 +26,7 @@ from importlib.util import find_spec
 from types import SimpleNamespace
 from typing import Any
 
+from rayflow.models.encoder_decoder import text_settings
 from rayflow.models.prefix_sharing import SHARED_FAMILIES
 from rayflow.models.resolve import (
     Tensors,
@@ -125,7 +126,7 @@ def model_size(model: str) -> ModelSize | None:
 
 def _size(config: Mapping[str, Any], tensors: Tensors) -> ModelSize:
     """From the settings of a model, and the headers of its tensors."""
-    text = config.get("text_config") or config
+    text = text_settings(config)
 
     def setting(*names: str) -> int:
         return next((int(text[name]) for name in names if isinstance(text.get(name), int)), 0)

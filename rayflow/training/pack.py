@@ -319,7 +319,8 @@ class Layout:
             return cls(True, lengths)  # also with one response for each prompt: the row has no padding
         if share_prompt is True:
             raise ModelError(f"share_prompt: true cannot be used: {reason}. Set it to auto or false.")
-        _log.info("Every response is computed with its own copy of the prompt (slower): %s.", reason)
+        if not getattr(config, "is_encoder_decoder", False):
+            _log.info("Every response is computed with its own copy of the prompt (slower): %s.", reason)
         return cls(False, lengths)
 
     def padded_tokens(self, batch: MicroBatch) -> int:

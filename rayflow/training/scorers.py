@@ -20,6 +20,7 @@ from rayflow.core.seeds import derive
 from rayflow.errors import ModelError
 from rayflow.models.chat.template import PAIR_ENCODING, POLICY_ENCODING, RANKER_ENCODING
 from rayflow.models.device_map import disable_cudnn_attention
+from rayflow.models.encoder_decoder import response_logits
 from rayflow.models.loading import (
     Precision,
     disable_dropout,
@@ -115,6 +116,9 @@ def _own_logits(model: Any, batch: Batch) -> torch.Tensor:
 
     They exist from the first column in which any row of the batch predicts a response token.
     """
+    if model.config.is_encoder_decoder:
+        assert batch.attention_mask is not None
+        return response_logits(model, batch.input_ids, batch.attention_mask, batch.num_tokens)
     width = batch.input_ids.shape[1]
     rows, columns = batch.predictors // width, batch.predictors % width
     if "logits_to_keep" not in inspect.signature(model.forward).parameters:

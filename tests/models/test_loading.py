@@ -78,7 +78,7 @@ def test_gpt_oss_loads_from_the_four_bits_that_it_is_released_in(tmp_path: Path)
     ("config", "message"),
     [
         ({"quantization_config": {"quant_method": "gptq", "bits": 4}}, r"stored quantized \(gptq\)"),
-        ({"model_type": "t5gemma"}, "is not a causal language model"),
+        ({"model_type": "vit"}, "is not a causal language model"),
     ],
 )
 def test_what_cannot_be_trained_is_named(config: dict[str, Any], message: str, tmp_path: Path) -> None:

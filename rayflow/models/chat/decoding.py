@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 
 from rayflow.models.chat.special_tokens import added_token_ids, content_tags, decode, special_texts
+from rayflow.models.chat.tokenizer import has_encoder
 from rayflow.models.chat.turn_end import stop_token_ids, turn_end
 
 _CONTEXT = 8
@@ -48,7 +49,7 @@ class ResponseDecoder:
 
         Decoded alone, a response would lose its leading space with a SentencePiece tokenizer.
         """
-        context = np.asarray(prompt_token_ids)[-_CONTEXT:].tolist()
+        context = [] if has_encoder(self._tokenizer) else np.asarray(prompt_token_ids)[-_CONTEXT:].tolist()
         # Byte fallback replaces a whole run of bytes if it starts inside a character.
         while len(context) > 1 and decode(self._tokenizer, context).startswith("\ufffd"):
             context = context[1:]

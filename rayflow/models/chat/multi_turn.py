@@ -17,6 +17,7 @@ import numpy as np
 from rayflow.errors import DataError
 from rayflow.models.chat.special_tokens import continuation_ids, token_ids
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, answer_text, templated
+from rayflow.models.chat.tokenizer import has_encoder
 
 Turn = dict[str, Any]
 """As `rendering.Turn`, and to be stored."""
@@ -59,6 +60,10 @@ class SeveralTurns:
         before = templated(tokenizer, self.context, chat, self.tools, add_generation_prompt=True)
         _check_written(tokenizer, before, [*_names_of_tools(self.tools), *_names_called(self.context)])
         answers = [self._answer_ids(tokenizer, before, answer, chat, appended) for answer in self.answers]
+        if has_encoder(tokenizer) and not all(is_own(ids).all() for ids in answers):
+            raise DataError(
+                "An encoder-decoder learns one assistant turn from a row. Give each turn its own row."
+            )
         return np.asarray(token_ids(tokenizer, before), dtype=np.int32), tuple(answers)
 
     def _answer_ids(

@@ -29,11 +29,13 @@ from rayflow.models.chat.special_tokens import (
     as_text,
     continuation_ids,
     has_control_token,
+    spaced,
     token_ids,
     token_ids_of_all,
     unmarked,
 )
 from rayflow.models.chat.text_loss import check_messages, check_tokens
+from rayflow.models.chat.tokenizer import has_encoder
 from rayflow.models.chat.tool_calls import CallFormat
 from rayflow.models.chat.tool_use import call_format_of, tool_use_of
 from rayflow.models.chat.turn_end import closing_token, turn_end
@@ -97,7 +99,7 @@ def prompt_token_ids(tokenizer: Any, prompt: Prompt, chat: ChatOptions = AS_GIVE
     Chat messages go through the tokenizer's chat template with the generation prompt; the template writes
     its own special tokens, so none are added (no double BOS). Plain text is tokenised as it is; the
     tokenizer adds its BOS unless the text brings one, and never an EOS, which would end the answer before it
-    began.
+    began. Only an encoder gets that EOS.
 
     Raises:
         ModelError: a chat prompt, and the tokenizer has no chat template.
@@ -114,7 +116,7 @@ def prompt_token_ids(tokenizer: Any, prompt: Prompt, chat: ChatOptions = AS_GIVE
             ids = token_ids(tokenizer, prompt.prompt, add_special_tokens=True)
             # An EOS that the person wrote stays; one that the tokenizer put behind the text goes.
             closed = ids[-1:] == [tokenizer.eos_token_id] and ids[-len(written) - 1 : -1] == written
-            if closed and len(ids) > 1:
+            if closed and len(ids) > 1 and not has_encoder(tokenizer):
                 ids = ids[:-1]
         check_tokens(tokenizer, prompt.prompt, written, [prompt.prompt])
     else:
@@ -155,6 +157,9 @@ def response_token_ids(
     # Templates write a line break behind the token.
     while ending := next((each for each in endings if text.rstrip().endswith(each)), ""):
         text = text.rstrip().removesuffix(ending)
+    if prompt.prompt is not None and has_encoder(tokenizer):
+        ids = _target_ids(tokenizer, prompt.prompt, text)
+        return np.asarray(ids if ended else ids[:-1], dtype=np.int32)
     if prompt.prompt is None:
         text, end = _chat_answer(tokenizer, prompt, text, chat)
     else:
@@ -169,6 +174,13 @@ def response_token_ids(
     if {ids[-1], eos_id}.intersection(ids[:-1]):
         raise DataError("The response contains an end-of-response token before its end.")
     return np.asarray(ids if ended else ids[:-1], dtype=np.int32)
+
+
+def _target_ids(tokenizer: Any, prompt: str, response: str) -> list[int]:
+    """An encoder-decoder's labels, EOS last. A prompt with sentinels, such as T5's <extra_id_0>, gets them back."""
+    text = response if has_control_token(tokenizer, prompt) else spaced(tokenizer, response)
+    ids = list(tokenizer(text_target=text, verbose=False)["input_ids"])
+    return ids if ids[-1:] == [tokenizer.eos_token_id] else [*ids, tokenizer.eos_token_id]
 
 
 def in_policy_format(

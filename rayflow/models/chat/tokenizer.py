@@ -10,6 +10,7 @@ from rayflow.models.chat.special_tokens import decode
 from rayflow.runtime.main_memory import rare_garbage_collection
 
 PROBE_TEXT = "name the film\nand say why it was good"
+_ENCODER_DECODER = "_rayflow_encoder_decoder"
 _PROCESSOR_FILES = ("chat_template.json", "processor_config.json")
 """Where the processors of vision-language models keep the chat template. Tokenizers do not read these files."""
 
@@ -30,7 +31,15 @@ def read_tokenizer(path: str, trust_remote_code: bool = False, local_files_only:
     tokenizer = _lossless(tokenizer, path, local_files_only)
     if tokenizer.chat_template is None:
         tokenizer.chat_template = _processor_template(path, local_files_only)
+    config = _file(path, "config.json", local_files_only)
+    if config is not None and json.loads(config.read_bytes()).get("is_encoder_decoder"):
+        vars(tokenizer)[_ENCODER_DECODER] = True
     return tokenizer
+
+
+def has_encoder(tokenizer: Any) -> bool:
+    """Whether the tokenizer's model is an encoder-decoder, for which prompt and response are separate texts."""
+    return _ENCODER_DECODER in vars(tokenizer)
 
 
 def round_trip(tokenizer: Any) -> str:

@@ -21,6 +21,7 @@ from rayflow.models.resolve import (
     check_model_folder,
     config_path,
     fetch_config,
+    is_encoder_decoder,
     is_hub_id,
     resolve_model,
 )
@@ -271,6 +272,11 @@ def check_served(model: str) -> None:
     Raises:
         ModelError: names the model.
     """
+    if is_encoder_decoder(model):
+        raise ModelError(
+            f"Model '{model}' is an encoder-decoder, which vLLM does not support. Set the engine's kind to "
+            "transformers, as in sample.engine={kind: transformers}."
+        )
     if base_of(model) is not None and (feature := unsupported_by_vllm(model)):
         raise ModelError(
             f"Model '{model}' is an adapter with {feature}, which vLLM cannot apply. Merge it into its base model "

@@ -36,7 +36,7 @@ from rayflow.errors import ConfigError, DataError, StageError
 from rayflow.models.chat.reasoning import Said, split
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, prompt_token_ids
 from rayflow.models.chat.tool_use import call_format_of, tool_use_of
-from rayflow.models.resolve import is_hub_id, resolve_model
+from rayflow.models.resolve import is_encoder_decoder, is_hub_id, resolve_model
 from rayflow.pipeline.checks.models import check_context, check_served
 from rayflow.pipeline.reencoding import (
     Reencoder,
@@ -165,6 +165,11 @@ class SampleStage(ShardStage):
         for model in map(resolve_model, self.models):
             if is_vllm:
                 check_served(model)
+            if outputs is not None and is_encoder_decoder(model):
+                raise ConfigError(
+                    f"sample.structured_outputs is not supported for '{model}', which is an encoder-decoder: "
+                    "remove the setting."
+                )
             if not isinstance(config, RewardConfig):
                 check_context(model, (config.sample if self.origin is None else self.sampling).max_tokens)
 

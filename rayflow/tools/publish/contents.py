@@ -17,7 +17,15 @@ from rayflow.config.reward import RewardConfig
 from rayflow.core.options import KindOptions
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.evaluation.verdict import Outcome
-from rayflow.models.resolve import ADAPTER, CHECKSUMS, base_of, damaged_files, file_of, is_hub_id
+from rayflow.models.resolve import (
+    ADAPTER,
+    CHECKSUMS,
+    base_of,
+    damaged_files,
+    file_of,
+    is_encoder_decoder,
+    is_hub_id,
+)
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_any, open_plan, served_run
 from rayflow.pipeline.prompt_format import FILE as PROMPT_FORMAT
@@ -140,7 +148,7 @@ def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:
         "datasets": _on_hub(config.prompts.train if isinstance(config, RunConfig) else config.data.train),
         **({"license": wishes.license} if wishes.license else _license_of(base)),
     }
-    return Contents("model", _name(config.root), files, header, text, _loading(header))
+    return Contents("model", _name(config.root), files, header, text, _loading(header, str(folder)))
 
 
 def _first_model(config: RunConfig | RewardConfig) -> str:
@@ -171,8 +179,10 @@ def _license_of(model: str) -> dict[str, Any]:
     return {key: header.get(key) for key in ("license", "license_name", "license_link", "language")}
 
 
-def _loading(header: dict[str, Any]) -> str:
-    task = "SequenceClassification" if header["pipeline_tag"] == "text-classification" else "CausalLM"
+def _loading(header: dict[str, Any], model: str) -> str:
+    task = "Seq2SeqLM" if is_encoder_decoder(model) else "CausalLM"
+    if header["pipeline_tag"] == "text-classification":
+        task = "SequenceClassification"
     remark = "  # with its base model; needs peft" if header["library_name"] == "peft" else ""
     return (
         f"from transformers import AutoModelFor{task}, AutoTokenizer\n\n"

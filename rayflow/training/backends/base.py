@@ -237,5 +237,11 @@ def _drop_generation_settings(model: Any) -> None:
     for name in model.config._get_generation_parameters():
         vars(model.config).pop(name, None)
     if (own := getattr(model, "generation_config", None)) is not None:
-        names = ("bos_token_id", "eos_token_id", "pad_token_id")
+        names = (
+            "bos_token_id",
+            "eos_token_id",
+            "pad_token_id",
+            "decoder_start_token_id",
+            "forced_bos_token_id",
+        )
         model.generation_config = GenerationConfig(**{name: getattr(own, name) for name in names})
