@@ -23,7 +23,9 @@ from rayflow.errors import ArtifactError, ConfigError
 from rayflow.evaluation.verdict import Outcome
 from rayflow.notifications.announce import Announcement, announced
 from rayflow.notifications.event import Event, Subject
-from rayflow.pipeline.checks.capacity import ask_cluster, needs, print_needs
+from rayflow.pipeline.checks.capacity import needs
+from rayflow.pipeline.checks.capacity_table import print_needs
+from rayflow.pipeline.checks.cluster_gpus import ask_cluster
 from rayflow.pipeline.checks.data import print_data, print_warnings
 from rayflow.pipeline.checks.dry_run import print_plan, say_first_of, say_unchecked
 from rayflow.pipeline.checks.models import cut_thoughts

@@ -19,7 +19,8 @@ from rayflow.endpoints.ledger import fold
 from rayflow.endpoints.scope import Account, charged_to
 from rayflow.errors import ArtifactError, StageError
 from rayflow.pipeline.accounts import open_account
-from rayflow.pipeline.checks.capacity import needs, print_needs
+from rayflow.pipeline.checks.capacity import needs
+from rayflow.pipeline.checks.capacity_table import print_needs
 from rayflow.pipeline.checks.data import print_large_source, print_warnings
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.reward_inputs import print_reward_inputs

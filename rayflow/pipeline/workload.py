@@ -14,8 +14,8 @@ from rayflow.core.options import build
 from rayflow.engines.base import engine_needs
 from rayflow.errors import RayflowError
 from rayflow.models.kv_cache import kv_cache
-from rayflow.pipeline.checks.capacity import num_rows, prompt_tokens
 from rayflow.pipeline.checks.data import surveyed
+from rayflow.pipeline.checks.row_counts import num_rows, prompt_tokens
 from rayflow.pipeline.checks.throughput import Sampler, reading_seconds, shard_size_for
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.runtime.gpu_specs import GIB, KNOWN, Gpu, gpu_called

@@ -8,7 +8,8 @@ from pathlib import Path
 from rich.console import Console
 
 from rayflow.core import formatting as words
-from rayflow.pipeline.checks.capacity import needs, print_needs
+from rayflow.pipeline.checks.capacity import needs
+from rayflow.pipeline.checks.capacity_table import print_needs
 from rayflow.pipeline.checks.dry_run import print_plan, say_unchecked
 from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
 from rayflow.refresh.execute import Refresh, sentence

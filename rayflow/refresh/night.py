@@ -16,7 +16,7 @@ from rich.console import Console
 from rayflow.config.refresh import PromoteOptions, RefreshConfig, checked_date
 from rayflow.core import formatting as words
 from rayflow.errors import STORAGE_ERRORS, BucketError, BudgetError, BusyError, ConfigError, RayflowError
-from rayflow.pipeline.checks.capacity import ask_cluster
+from rayflow.pipeline.checks.cluster_gpus import ask_cluster
 from rayflow.pipeline.data_versions import with_data_versions
 from rayflow.redaction import hide
 from rayflow.refresh import history

@@ -33,7 +33,9 @@ from rayflow.core.formatting import duration, verbatim
 from rayflow.core.rows import PreferencePairs, Scores
 from rayflow.core.schema import view
 from rayflow.errors import ArtifactError, DataError, ModelError
-from rayflow.pipeline.checks.capacity import Need, ask_cluster, needs, print_needs
+from rayflow.pipeline.checks.capacity import Need, needs
+from rayflow.pipeline.checks.capacity_table import print_needs
+from rayflow.pipeline.checks.cluster_gpus import ask_cluster
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.execute import Pipeline, make_runner, make_way
 from rayflow.pipeline.plan import Plan, stages_of_parts

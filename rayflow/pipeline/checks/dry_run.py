@@ -9,7 +9,7 @@ from rich.console import Console
 from rich.table import Table
 
 from rayflow.core.formatting import verbatim
-from rayflow.pipeline.checks.capacity import describe_search
+from rayflow.pipeline.checks.capacity_table import describe_search
 from rayflow.pipeline.checks.models import unseen_models
 from rayflow.pipeline.checks.spend import print_planned_calls
 from rayflow.pipeline.placement import models_on_cpus, place, planned_gpus

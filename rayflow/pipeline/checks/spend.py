@@ -23,8 +23,8 @@ from rayflow.endpoints.options import check_prices, endpoints_in
 from rayflow.endpoints.usage import Usage, money
 from rayflow.errors import DataError, RewardError
 from rayflow.pipeline.accounts import spent_so_far
-from rayflow.pipeline.checks.capacity import num_rows, rows_after_set_aside
 from rayflow.pipeline.checks.data import surveyed
+from rayflow.pipeline.checks.row_counts import num_rows, rows_after_set_aside
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage, read_rows
 from rayflow.pipeline.stages.prompts import PromptStage

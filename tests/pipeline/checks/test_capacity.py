@@ -19,7 +19,13 @@ from rayflow.config import PromptSource, RunConfig, override
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.errors import ConfigError
 from rayflow.models.device_map import bytes_over
-from rayflow.pipeline.checks import capacity, main_memory, training_plan
+from rayflow.pipeline.checks import (
+    capacity,
+    cluster_gpus,
+    main_memory,
+    row_counts,
+    training_plan,
+)
 from rayflow.pipeline.plans.evaluation import build_evaluation_plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.ray import nodes as ray_gpus
@@ -192,7 +198,8 @@ def test_a_stored_configuration_keeps_automatic_settings_automatic(on_gpus: dict
 
 
 def test_long_prompts_count_in_the_plan(on_gpus: dict, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(capacity, "_prompt_tokens", lambda plan, stage: 12_000)
+    monkeypatch.setattr(capacity, "stage_prompt_tokens", lambda plan, stage: 12_000)
+    monkeypatch.setattr(row_counts, "stage_prompt_tokens", lambda plan, stage: 12_000)
     assert chosen(RunConfig.model_validate(on_gpus))[:2] == (1, True)
 
 
@@ -201,6 +208,7 @@ def test_the_local_runner_trains_on_this_machines_gpu_without_a_pool(
 ) -> None:
     monkeypatch.setattr(capacity, "find_driver", lambda: object())
     monkeypatch.setattr(capacity, "smallest_gpu", lambda: Gpu("Some card", 24, 0))
+    monkeypatch.setattr(cluster_gpus, "smallest_gpu", lambda: Gpu("Some card", 24, 0))
     on_gpus |= {"compute": {"runner": "local"}, "train": {"adapter": {"rank": 8}}}
     assert chosen(RunConfig.model_validate(on_gpus))[:2] == (1, True)
 
@@ -236,9 +244,10 @@ def test_this_machines_gpus_count_where_the_run_stays_on_it(
 ) -> None:
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
     monkeypatch.setattr(capacity, "smallest_gpu", lambda: Gpu("Some card", 12, 0))
+    monkeypatch.setattr(cluster_gpus, "smallest_gpu", lambda: Gpu("Some card", 12, 0))
     made = RunConfig.model_validate({**on_gpus, "compute": {"runner": "ray", "train": {"num_gpus": 1}}})
-    assert capacity.gpu_for(made.compute, made.compute.train) == Gpu("Some card", 12, 0)
-    assert capacity.gpu_for(made.compute, made.compute.score) is None
+    assert cluster_gpus.gpu_for(made.compute, made.compute.train) == Gpu("Some card", 12, 0)
+    assert cluster_gpus.gpu_for(made.compute, made.compute.score) is None
 
 
 def test_the_candidates_of_two_models_count(on_gpus: dict) -> None:
@@ -266,12 +275,12 @@ def test_the_rows_of_a_large_source_are_counted_unless_they_would_have_to_be_rea
         file.write(text)
     pq.write_table(pa.Table.from_pylist(lines), tmp_path / "a.parquet")
     for name, count in {"a.jsonl": 7, "a.parquet": 7, "a.json": None, "a.jsonl.gz": None}.items():
-        assert capacity.num_rows(PromptSource(path=str(tmp_path / name))) == count
-        assert capacity.num_rows(PromptSource(path=str(tmp_path / name), limit=3)) == 3
+        assert row_counts.num_rows(PromptSource(path=str(tmp_path / name))) == count
+        assert row_counts.num_rows(PromptSource(path=str(tmp_path / name), limit=3)) == 3
     parts = [{"path": str(tmp_path / "a.jsonl")}, {"path": str(tmp_path / "a.parquet"), "limit": 2}]
-    assert capacity.num_rows(PromptSource(mix=parts)) == 9
+    assert row_counts.num_rows(PromptSource(mix=parts)) == 9
     parts = [{**part, "weight": weight} for part, weight in zip(parts, (1, 2), strict=True)]
-    assert capacity.num_rows(PromptSource(mix=parts)) == 3
+    assert row_counts.num_rows(PromptSource(mix=parts)) == 3
 
 
 def test_a_part_is_not_refused_for_the_training_after_it(
@@ -290,13 +299,13 @@ def test_a_part_is_not_refused_for_the_training_after_it(
 def test_a_joined_cluster_is_asked_for_its_gpus(on_gpus: dict, monkeypatch: pytest.MonkeyPatch) -> None:
     del on_gpus["compute"]["nodes"]
     compute = RunConfig.model_validate(on_gpus).compute
-    assert capacity.gpu_for(compute, compute.train) is None
+    assert cluster_gpus.gpu_for(compute, compute.train) is None
     large, small = (
         {"CPU": 8, "GPU": 8, "accelerator_type:H100": 1},
         {"CPU": 8, "GPU": 4, "accelerator_type:L4": 1},
     )
     head = {"CPU": 4, "node:__internal_head__": 1}
-    monkeypatch.setattr(capacity, "_ASKED", {})
+    monkeypatch.setattr(cluster_gpus, "_ASKED", {})
     for there, expected in (
         ([head, large, small], "L4"),
         ([head, large], "H100"),
@@ -304,8 +313,8 @@ def test_a_joined_cluster_is_asked_for_its_gpus(on_gpus: dict, monkeypatch: pyte
         ([], None),
     ):
         monkeypatch.setattr(ray_gpus, "machines_at", lambda address, there=there: there)
-        capacity.ask_cluster(compute)
-        gpu = capacity.gpu_for(compute, compute.train)
+        cluster_gpus.ask_cluster(compute)
+        gpu = cluster_gpus.gpu_for(compute, compute.train)
         assert (gpu and gpu.name) == expected
     assert ray_gpus.kind_of({"GPU": 8, "accelerator_type:A100": 1}) is None  # of 40 or of 80 GB
 
@@ -314,6 +323,7 @@ def test_this_machines_main_memory_counts(on_gpus: dict, monkeypatch: pytest.Mon
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
     monkeypatch.setattr(main_memory, "memory_bytes", lambda: (64 * GIB, 32 * GIB))
     monkeypatch.setattr(capacity, "smallest_gpu", lambda: None)
+    monkeypatch.setattr(cluster_gpus, "smallest_gpu", lambda: None)
 
     def check(**train: Any) -> None:
         compute = {"runner": "ray", "train": {"num_workers": 8, "num_gpus": 1}, **train.pop("compute", {})}

@@ -20,7 +20,7 @@ from rayflow.engines.vllm import VllmEngine
 from rayflow.errors import ConfigError
 from rayflow.models.kv_cache import cache_of
 from rayflow.pipeline import placement, workload
-from rayflow.pipeline.checks import capacity
+from rayflow.pipeline.checks import capacity, capacity_table, row_counts
 from rayflow.pipeline.checks.throughput import Sampler, shard_size_for
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.runtime.gpu_specs import GIB, KNOWN
@@ -150,7 +150,8 @@ class Job:
         for module in (capacity, workload):
             self.patch.setattr(module, "model_size", lambda name: of[0])
             self.patch.setattr(module, "kv_cache", lambda name: of[1])
-        self.patch.setattr(capacity, "_num_rows", lambda plan, stage: rows)
+        self.patch.setattr(capacity, "stage_rows", lambda plan, stage: rows)
+        self.patch.setattr(row_counts, "stage_rows", lambda plan, stage: rows)
         self.patch.setattr(workload, "_prompts", lambda source: (rows, prompt))
         Path(self.given["prompts"]["train"]["path"]).write_text(json.dumps({"prompt": "word" * prompt}))
         sample = {"engine": {"kind": "vllm"}, "num_candidates": 64, "max_tokens": response}
@@ -170,7 +171,7 @@ def planned(config: RunConfig) -> tuple[dict[str, capacity.Need], str]:
     plan, console = build_run_plan(config), Console(width=80)
     found = capacity.needs(plan)
     with console.capture() as captured:
-        capacity.print_needs(plan, found, console)
+        capacity_table.print_needs(plan, found, console)
     return {need.stage: need for need in found}, captured.get()
 
 

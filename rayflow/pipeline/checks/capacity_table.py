@@ -1,0 +1,161 @@
+"""Prints the estimates of `capacity`, with their warnings."""
+
+from __future__ import annotations
+
+import itertools
+import math
+import shutil
+from collections.abc import Iterator
+
+from rich.console import Console
+from rich.table import Table
+
+from rayflow.config import RunConfig
+from rayflow.core.formatting import count, memory, verbatim
+from rayflow.pipeline.checks.capacity import (
+    Need,
+)
+from rayflow.pipeline.checks.held_gpus import held_gpu_hours
+from rayflow.pipeline.checks.pool_advice import (
+    describe_sampler,
+    imbalance,
+    rounded,
+)
+from rayflow.pipeline.checks.row_counts import (
+    num_accepted,
+    search_steps,
+    stage_rows,
+)
+from rayflow.pipeline.placement import gpus_at_once, unused_gpus
+from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.stages.validation import validation_sampling
+from rayflow.runtime.gpu_specs import GIB
+from rayflow.storage.bucket.path import Bucket
+from rayflow.training.memory import (
+    model_size,
+)
+from rayflow.training.search import first_rate, planned_models, rate_text
+
+
+def print_needs(plan: Plan, found: list[Need], console: Console) -> None:
+    """Print what the stages take: a table where there are GPUs, and a line where the disk is too small."""
+    if any(need.gpus for need in found):
+        _print_table(plan, found, console)
+        for line in filter(None, (need.settings for need in found)):
+            console.print(line, soft_wrap=True, highlight=False)
+    for need in found:
+        if need.gpus and need.room is not None and need.least <= need.room < need.likely:
+            told = f"{need.stage} may run out of memory. {need.remedy}."
+            console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
+    for told in (*_warnings(found), *gpus_at_once(plan, [need.stage for need in found]), *unused_gpus(plan)):
+        console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True, highlight=False)
+    _warn_of_disk(plan, sum(need.disk for need in found), console)
+
+
+def describe_search(plan: Plan) -> str:
+    """The dry run's line on what a search adds to one training; "" without one."""
+    config, train = plan.config, plan.stages.get("train")
+    if train is None or not isinstance(config, RunConfig) or not config.train.searches:
+        return ""
+    options, rows, size = config.train, stage_rows(plan, train), model_size(config.model)
+    steps = search_steps(plan)
+    trainings = ("" if options.rates else "up to ") + count(planned_models(options, steps)[0], "training")
+    if not options.rates and rows and size:
+        trainings += f", beginning near {rate_text(first_rate(options, size.parameters, steps))}"
+    line = f"Learning rate search: {trainings}, on the same samples and scores."
+    validating = stage_rows(plan, plan.stages["valid-sample-sft"])
+    if not (rows and validating):
+        return line
+    responses = validating * validation_sampling(config).num_candidates
+    source = "set aside from training" if config.prompts.validation is None else "of prompts.validation"
+    line += f" Each model or average generates {count(responses, 'response')} to {count(validating, 'prompt')} {source}"
+    if accepted := num_accepted(plan):
+        line += (
+            f", and each training reads up to {rows * accepted * options.num_epochs:,} responses. Sampling generates "
+            f"{rows * config.sample.num_drawn:,}, once"
+        )
+    return f"{line}."
+
+
+def _warnings(found: list[Need]) -> Iterator[str]:
+    """Those of all stages, equal ones once; and of the pools of each stream together."""
+    first = {told: need.stage for need in reversed(found) for told in need.warnings}
+    yield from (
+        f"{need.stage}: {told}" for need in found for told in need.warnings if first[told] == need.stage
+    )
+    for step in _steps(found):
+        yield from imbalance(
+            {need.stage: (need.hours, need.busy) for need in step if need.hours and need.gpus >= 1}
+        )
+
+
+def _steps(found: list[Need]) -> list[list[Need]]:
+    """The needs of the stages that run side by side, step by step."""
+    return [list(step) for _, step in itertools.groupby(found, key=lambda need: need.stream or id(need))]
+
+
+def _clock_hours(step: list[Need]) -> float:
+    """A stream takes as long as its slowest pool, or as its pools together where they share GPUs."""
+    together = sum(need.hours or 0 for need in step) / max(1, math.ceil(sum(need.gpus for need in step)))
+    return max(together, *(need.clock_hours or 0 for need in step))
+
+
+def _print_table(plan: Plan, found: list[Need], console: Console) -> None:
+    table = Table(box=None, pad_edge=False)
+    for heading in ("estimate", "GPUs", "memory per GPU", "disk", "GPU hours", "clock hours"):
+        table.add_column(heading, no_wrap=True, justify="left" if heading == "estimate" else "right")
+    for need in found:
+        if need.least:
+            table.add_row(need.stage, *_cells(need))
+    console.print(table)
+    kinds = sorted({need.gpu.name for need in found if need.gpu and need.hours is not None})
+    if kinds:
+        total = _rounded(sum(need.hours or 0 for need in found))
+        clock = _rounded(sum(map(_clock_hours, _steps(found))))
+        told = (
+            f"GPU hours: {total} in total, {clock} of wall-clock time, estimated from the published speed of "
+            f"{' and '.join(kinds)}."
+        )
+        if plan.config.compute.nodes and plan.config.compute.runner == "ray":
+            held = held_gpu_hours(
+                plan, {need.stage: need.clock_hours or 0 for need in found}, search_steps(plan)
+            )
+            told += f" With startup and idle time, nodes are held for {_rounded(held)} GPU hours."
+        console.print(told, soft_wrap=True, highlight=False)
+    samplers = [need for need in found if need.sampler]
+    for need in samplers:
+        if need.sampler and (need is samplers[0] or (need.hours or 0) >= 1):
+            console.print(
+                verbatim(f"{need.stage}: {describe_sampler(need.sampler)}."), soft_wrap=True, highlight=False
+            )
+    if any(need.gpus and need.gpu is None for need in found):
+        told = "Set the GPU type (gpu: H100 in compute.nodes) to check that each stage fits into its memory."
+        console.print(told, soft_wrap=True, highlight=False)
+
+
+def _cells(need: Need) -> Iterator[str]:
+    """What a row says behind the stage's name; nothing where nothing is known."""
+    yield f"{need.gpus:g} {need.gpu.name if need.gpu else ''}".strip() if need.gpus else ""
+    of = f" of {need.gpu.memory / GIB:.0f}" if need.gpu else ""
+    yield f"{need.likely / GIB:.0f}{of} GiB" if need.gpus else ""
+    yield memory(need.disk) if need.disk >= GIB else ""
+    yield from ("" if hours is None else _rounded(hours) for hours in (need.hours, need.clock_hours))
+
+
+def _rounded(hours: float) -> str:
+    return "under 1" if hours < 1 else rounded(hours)
+
+
+def _warn_of_disk(plan: Plan, wanted: float, console: Console) -> None:
+    place = plan.config.root
+    if isinstance(place, Bucket):
+        return
+    while not place.exists():
+        place = place.parent
+    free = shutil.disk_usage(place).free
+    if wanted > free:
+        told = (
+            f"{plan.config.runs_dir} has {memory(free)} free, and this run may store {memory(wanted)}: free "
+            "disk space, or lower train.keep_checkpoints."
+        )
+        console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
