@@ -25,8 +25,13 @@ case "$flavour" in
   *) echo "Unknown flavour '$flavour': cpu or gpu" >&2; exit 1 ;;
 esac
 
-"$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || {
-  echo "rayflow needs Python 3.11 or newer; $("$python" --version) is too old. Set PYTHON=/path/to/python3.11" >&2
+[ "$(uname -s)" = Linux ] || {
+  echo "rayflow needs Linux, because vLLM has no wheels for $(uname -s). On Windows, use WSL 2." \
+    "On a Mac, use a Linux container or virtual machine: see jobs/README.md." >&2
+  exit 1
+}
+"$python" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 14))' || {
+  echo "rayflow needs Python 3.11 to 3.14, and this is $("$python" --version). Set PYTHON=/path/to/python3.11" >&2
   exit 1
 }
 command -v c++ >/dev/null || command -v g++ >/dev/null || {
@@ -54,7 +59,11 @@ if [ "$installed" != "$checksum $extras" ] && [ "$installed" != "$checksum $all_
   echo "Set-up 2/2: installing the $flavour build (several GB), then compiling its bytecode." >&2
   # Without bytecode, every worker would compile PyTorch and vLLM wherever Python may not write any.
   "$venv/bin/python" cluster/run_uv.py pip install --python "$venv/bin/python" --compile-bytecode \
-    "${options[@]}" --editable ".[$flavour,$extras]"
+    "${options[@]}" --editable ".[$flavour,$extras]" || {
+    [ "$flavour" != cpu ] || echo "If no version of torch was found: PyPI lacks its CPU build. With a mirror or" \
+      "find-links, also set UV_EXTRA_INDEX_URL=https://download.pytorch.org/whl/cpu, or a mirror of that." >&2
+    exit 1
+  }
   echo "$checksum $extras" > "$stamp"
   echo "Set-up took $SECONDS s." >&2
 fi

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from rayflow.cluster.sizing import ClusterOptions
     from rayflow.config import JobConfig, RunConfig
     from rayflow.config.evaluate import EvaluateConfig
+    from rayflow.config.generate import GenerateConfig
 
 Gpus = int | None
 _LEAST_VOLUME = 500
@@ -232,6 +233,7 @@ def _of_job(path: Path) -> dict[str, Any]:
     """What a job's configuration says about its cluster: its command, its engine's GPUs, its reward."""
     from rayflow.config import RunConfig, load_config
     from rayflow.config.evaluate import EvaluateConfig
+    from rayflow.config.generate import GenerateConfig
     from rayflow.config.load import kind_of_file
     from rayflow.errors import ConfigError
 
@@ -248,6 +250,8 @@ def _of_job(path: Path) -> dict[str, Any]:
         told["refresh_config"] = str(path)
     if isinstance(job, RunConfig):
         return told | _of_sampling(job, list(job.rewards))
+    if isinstance(job, GenerateConfig):
+        return told | _of_sampling(job, [job.reward] if job.best else [])
     return told | (_of_sampling(job, list(job.rewards.values())) if isinstance(job, EvaluateConfig) else {})
 
 
@@ -297,7 +301,7 @@ def _sizes_for_model(options: ClusterOptions, config: Path | None) -> dict[str, 
     return {name: value for name, value in found.items() if name not in options.model_fields_set}
 
 
-def _of_sampling(job: RunConfig | EvaluateConfig, given: list[Any]) -> dict[str, Any]:
+def _of_sampling(job: RunConfig | EvaluateConfig | GenerateConfig, given: list[Any]) -> dict[str, Any]:
     """What follows from the engine, and from the most demanding one of the rewards."""
     from rayflow.core.options import build
     from rayflow.engines.base import engine_needs

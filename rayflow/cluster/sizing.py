@@ -56,7 +56,7 @@ class ClusterOptions(PlatformOptions):
         in_flight: shards that one sampler processes concurrently. If unset, derived from `--config`.
         max_num_seqs: vLLM's limit on sequences per batch. If unset, derived from `--config`, or else vLLM's default.
         cpus_per_gpu: CPUs per GPU on GPU nodes.
-        memory_per_gpu: main memory per GPU on GPU nodes, in GiB.
+        memory_per_gpu: main memory per GPU on GPU nodes, in GiB. With an L4 or A10G, the default is 40.
         head_cpus: CPUs of the head node, which also runs lightweight tasks.
         head_memory: memory of the head node, in GiB.
         name: name of the cluster, and prefix of every object's name.
@@ -122,7 +122,7 @@ class ClusterOptions(PlatformOptions):
     kubectl_image: str = "alpine/k8s:1.34.1"
     config: str = "jobs/configs/quickstart.yaml"
     model: str | None = None
-    command: Literal["run", "refresh", "evaluate", "train-reward"] = "run"
+    command: Literal["run", "refresh", "evaluate", "train-reward", "generate"] = "run"
     refresh_config: str = "jobs/configs/refresh.yaml"
     schedule: str = "0 2 * * *"
     # It becomes part of a shell's line.
@@ -257,10 +257,16 @@ def _group(options: ClusterOptions, name: str, gpus: int, pinned: bool = True) -
         count,
         each,
         each * options.cpus_per_gpu,
-        each * options.memory_per_gpu,
+        each * _memory_per_gpu(options),
         pinned,
         spot=options.spot and name == "sampler",
     )
+
+
+def _memory_per_gpu(options: ClusterOptions) -> int:
+    if "memory_per_gpu" in options.model_fields_set or options.gpu_type not in GPUS:
+        return options.memory_per_gpu
+    return GPUS[options.gpu_type].memory
 
 
 def compute_settings(options: ClusterOptions) -> dict[str, Any]:
@@ -383,12 +389,14 @@ class GpuMachines:
         instances: AWS instance types by their number of GPUs, each with its vCPUs.
         gke: values of GKE's label, `cloud.google.com/gke-accelerator`.
         aws: value of Karpenter's label, `karpenter.k8s.aws/instance-gpu-name`; None where it stands for others, too.
+        memory: GiB of main memory per GPU that a pod can request on these machines.
     """
 
     products: tuple[str, ...]
     instances: dict[int, tuple[str, int]]
     gke: tuple[str, ...] = ()
     aws: str | None = None
+    memory: int = 64
 
     def labelled(self, label: str) -> list[str]:
         """The values under which a label knows these GPUs; none where that cloud has no such machines."""
@@ -429,12 +437,14 @@ GPUS = {
         ("NVIDIA-A10G",),
         {1: ("g5.4xlarge", 16), 4: ("g5.12xlarge", 48), 8: ("g5.48xlarge", 192)},
         aws="a10g",
+        memory=40,
     ),
     "L4": GpuMachines(
         ("NVIDIA-L4",),
         {1: ("g6.4xlarge", 16), 4: ("g6.12xlarge", 48), 8: ("g6.48xlarge", 192)},
         ("nvidia-l4",),
         "l4",
+        memory=40,
     ),
 }
 """By the names of `runtime.gpu_specs`."""

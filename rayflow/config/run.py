@@ -246,6 +246,7 @@ class PoolOptions(Options):
         num_cpus: CPU cores per worker; fractions share a core. On a node with up to 8 cores, an actor with less than
             one core and no GPU may use all cores at a lower priority. A worker that runs alone also uses all cores.
         num_gpus: GPUs per worker, all on one node; fractions share a GPU. On Ray, a worker with 0 sees no GPU.
+            If another pool has GPUs, a pool with a model of 400M parameters or more must set this, if only to 0.
         in_flight: shards that one worker processes concurrently. If unset, 2 for a judge's workers and 1 otherwise.
             In an evaluation, shards with up to about 512 responses in total count as one.
         resources: custom Ray resources per worker, which pin it to the nodes that have them.
@@ -258,9 +259,15 @@ class PoolOptions(Options):
     resources: dict[str, Annotated[float, Field(gt=0)]] = {}
 
     @model_serializer(mode="wrap")
-    def _in_flight_only_if_set(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """Its default depends on the stage (2 under a judge), so a stored configuration must not fix it."""
-        return {k: v for k, v in dump(self).items() if k != "in_flight" or k in self.model_fields_set}
+    def _only_if_set(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """These defaults depend on the stage and on the other pools, so a stored configuration must not fix them."""
+        unset = {"in_flight", "num_gpus"} - self.model_fields_set
+        return {k: v for k, v in dump(self).items() if k not in unset}
+
+    @property
+    def has_device(self) -> bool:
+        """Whether the configuration chooses between GPUs and CPUs for it."""
+        return "num_gpus" in self.model_fields_set
 
     @property
     def fewest_workers(self) -> int:
@@ -306,7 +313,8 @@ class ComputeOptions(Options):
         sample: the actor pool that generates responses.
         encode: the actor pool that tokenizes responses from a dataset or from another model.
         score: the actor pool that computes rewards.
-        reference: the actor pool that computes the reference model's log-probabilities.
+        reference: the actor pool that computes the reference model's log-probabilities. Without `num_gpus`, it takes
+            the GPUs of `train`, or else those of `sample`.
         transform: the resources of the Ray tasks that run selection and pairing.
         sources: pools for the entries of `sample.sources`, by name. By default a local model uses `compute.sample`,
             and an endpoint gets one worker without a GPU.
@@ -341,6 +349,15 @@ class ComputeOptions(Options):
     stall_minutes: float = Field(default=60.0, ge=0)
     resident_workers: Annotated[bool | Literal["auto"], Earlier(absent="auto")] = "auto"
     evaluate_on_trainers: Annotated[bool, Earlier(absent=False)] = False
+
+    @property
+    def reference_pool(self) -> PoolOptions:
+        """`reference`, on the GPUs of a pool that holds the same model and is idle meanwhile."""
+        idle = self.train if self.train.num_gpus else self.sample
+        if self.reference.has_device or not idle.num_gpus:
+            return self.reference
+        own = {name: value for name, value in self.reference if value != getattr(PoolOptions(), name)}
+        return idle.model_copy(update={"in_flight": 1} | own)
 
     @field_validator("train")
     @classmethod

@@ -182,7 +182,7 @@ def unused_gpus(plan: Plan) -> Iterator[str]:
     if used < have:
         yield (
             f"The job uses {f'at most {used}' if used else 'none'} of {count(have, 'GPU')}. Set num_gpus: 1 and "
-            f"num_workers in compute.sample, compute.reference and compute.train."
+            f"num_workers in compute.sample and compute.train."
         )
 
 
@@ -206,7 +206,7 @@ def models_on_cpus(stages: Iterable[Stage], gpus: float) -> str:
     if not slow:
         return ""
     return (
-        f"Ray has {gpus:g} GPUs, and these stages request none and run on the CPU: {', '.join(slow)}. Give "
+        f"The job has GPUs, and these stages request none and run on the CPU: {', '.join(slow)}. Give "
         "their pools num_gpus in the compute block."
     )
 

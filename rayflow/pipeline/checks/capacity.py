@@ -55,6 +55,7 @@ from rayflow.pipeline.placement import hosts
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Resources, ShardStage, Stage
 from rayflow.pipeline.stages.drift import TopLogprobsStage
+from rayflow.pipeline.stages.reference import LogprobStage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
 from rayflow.pipeline.stages.search import SearchStage
@@ -302,7 +303,12 @@ def pool_name(plan: Plan, stage: Stage) -> str:
     compute = plan.config.compute
     named = (name for name in type(compute).model_fields if getattr(compute, name) is stage.pool)
     sources = compute.sources.items() if isinstance(compute, ComputeOptions) else ()
-    derived = {ScoreStage: "score", SampleStage: "sample", TopLogprobsStage: "sample"}
+    derived = {
+        ScoreStage: "score",
+        SampleStage: "sample",
+        TopLogprobsStage: "sample",
+        LogprobStage: "reference",
+    }
     return next(
         itertools.chain(named, (f"sources.{name}" for name, pool in sources if pool is stage.pool)),
         next((name for kind, name in derived.items() if isinstance(stage, kind)), stage.name),

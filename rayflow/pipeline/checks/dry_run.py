@@ -10,6 +10,7 @@ from rich.table import Table
 
 from rayflow.core.formatting import verbatim
 from rayflow.pipeline.checks.capacity_table import describe_search
+from rayflow.pipeline.checks.devices import device_of, requested_gpus
 from rayflow.pipeline.checks.models import unseen_models
 from rayflow.pipeline.checks.spend import print_planned_calls
 from rayflow.pipeline.placement import models_on_cpus, place, planned_gpus
@@ -37,8 +38,17 @@ def print_plan(
     # The path as it would be typed; not as the table's title, where a long one is broken at the table's width.
     console.print(f"[bold]{plan.config.name}[/]: {verbatim(_shown(plan.config.root))}", soft_wrap=True)
     table = Table(box=None, pad_edge=False)
-    for heading in ("stage", "", "inputs", "workers", "each", *(("nodes",) if placed else ()), "state"):
-        table.add_column(heading, no_wrap=heading in ("stage", "", "each", "state"))
+    for heading in (
+        "stage",
+        "",
+        "inputs",
+        "device",
+        "workers",
+        "each",
+        *(("nodes",) if placed else ()),
+        "state",
+    ):
+        table.add_column(heading, no_wrap=heading in ("stage", "", "device", "each", "state"))
     shown = [[stage for stage in step if only is None or stage.name in only] for step in plan.steps]
     if plan.config.compute.runner == "local":  # nothing runs concurrently
         shown = [[stage] for step in shown for stage in step]
@@ -49,13 +59,14 @@ def print_plan(
                 plan.artifacts[stage.name].folder.name,
                 _bracket(place_in_step, len(step)),
                 ", ".join(_number(plan, name) for name in stage.inputs),
+                device_of(plan, stage),
                 *(workers, each, *((on,) if placed else ())),
                 _state(plan, stage, stage.name in redo),
             )
     console.print(table)
     if any(len(step) > 1 for step in shown):
         console.print("Stages in one bracket run concurrently, shard by shard.")
-    if slow := models_on_cpus(plan.left(only, redo), planned_gpus(plan)):
+    if slow := models_on_cpus(plan.left(only, redo), planned_gpus(plan) or requested_gpus(plan)):
         console.print(f"[yellow]{slow} The estimates omit their hours.[/]", soft_wrap=True, highlight=False)
     if (only is None or "train" in only) and (search := describe_search(plan)):
         console.print(search, soft_wrap=True, highlight=False)

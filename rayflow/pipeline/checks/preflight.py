@@ -20,6 +20,7 @@ from rayflow.models.resolve import (
 )
 from rayflow.pipeline.checks.capacity import check_memory
 from rayflow.pipeline.checks.data import Looked, check_compared, check_data, look_at
+from rayflow.pipeline.checks.devices import check_devices
 from rayflow.pipeline.checks.gold import gold_warnings
 from rayflow.pipeline.checks.models import check_template, check_tokens
 from rayflow.pipeline.checks.rewards import check_rewards
@@ -71,6 +72,7 @@ def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[
         looked = check_rewards(plan, plan.config.rewards.values(), looked, redo)
     elif isinstance(plan.config, GenerateConfig) and plan.config.reward is not None:
         looked = check_rewards(plan, [plan.config.reward], looked, redo)
+    check_devices(plan, plan.left(only, redo))
     place(plan)
     check_memory(plan, only, redo)
     check_weights(plan.left(only, redo))

@@ -241,7 +241,7 @@ def _divergence(config: EvaluateConfig, policy: Side) -> tuple[list[Step], Diver
         )
         steps.append((_sample(config, "kl", model, plain),))
     for name, scorer in (("kl-policy", model), ("kl-sft", resolve_model(config.model))):
-        pool = config.compute.reference
+        pool = config.compute.reference_pool
         steps.append(
             (
                 LogprobStage(

@@ -157,7 +157,7 @@ def _reference(config: RunConfig, method: Method) -> ReferenceStage:
         options=config.reference,
         sampled=sampled and same_model and same_weights,
         seed=config.seed,
-        pool=config.compute.reference,
+        pool=config.compute.reference_pool,
         paired=paired,
     )
 
