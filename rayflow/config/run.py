@@ -331,6 +331,7 @@ class ComputeOptions(Options):
             at most one GPU in use. Other runs use Ray Data and Ray Train.
         evaluate_on_trainers: measure trained models on the trainers' node group, in a search and in the evaluation.
             Pinned pools then take the `resources` of `train`, with as many workers as fit on its GPUs.
+        fused_layers: compile RMSNorm, RoPE and SwiGLU in training, the reference pass and classifiers. "auto": on GPUs.
     """
 
     runner: Literal["ray", "local"] = "ray"
@@ -349,6 +350,7 @@ class ComputeOptions(Options):
     stall_minutes: float = Field(default=60.0, ge=0)
     resident_workers: Annotated[bool | Literal["auto"], Earlier(absent="auto")] = "auto"
     evaluate_on_trainers: Annotated[bool, Earlier(absent=False)] = False
+    fused_layers: Annotated[bool | Literal["auto"], Earlier(absent="auto")] = "auto"
 
     @property
     def reference_pool(self) -> PoolOptions:

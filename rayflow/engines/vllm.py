@@ -138,6 +138,7 @@ class VllmEngine:
             from vllm.usage.usage_lib import UsageContext
             from vllm.v1.engine.async_llm import AsyncLLM
 
+            from rayflow.models.vllm.compile_cache import share_compile_cache
             from rayflow.models.vllm.executor import ending_executor
         except ImportError as error:
             raise MissingPackageError.of(error.name or "vllm", "The vllm engine", "gpu") from error
@@ -174,6 +175,7 @@ class VllmEngine:
         if self._is_cpu and alone and (threads := threads_beside_scheduler()):
             os.environ["OMP_NUM_THREADS"] = str(threads)
             config.parallel_config.distributed_executor_backend = "uni"
+        share_compile_cache(config.model_config)
         self._path, self._started_with = path, arguments
         self._architecture = reload.architecture(config.model_config)
         self._can_reload = self._is_resident and _can_reload(config, self._is_cpu)

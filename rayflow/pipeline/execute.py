@@ -278,7 +278,14 @@ class Pipeline:
         plan, artifact = self._plan, self._plan.artifacts[stage.name]
         identity = plan.identities[stage.name]
         context = StageContext(
-            artifact, identity, plan.artifacts, self._runner, self._console, self._on_step, self._run_inner
+            artifact,
+            identity,
+            plan.artifacts,
+            self._runner,
+            self._console,
+            self._on_step,
+            self._run_inner,
+            plan.config.compute.fused_layers,
         )
         start = time.time()
         self._discard_answers(self._new([stage]))

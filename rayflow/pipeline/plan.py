@@ -158,7 +158,13 @@ class Plan:
         # A trained model is a stage's product too, but not one with columns to read.
         sources = [name for name in stage.inputs if self.stages[name].writes]
         seen = tuple(self._as_seen_by(stage.name, name, self.artifacts) for name in sources)
-        return ShardWorker(stage, seen, self.artifacts[stage.name], self.identities[stage.name])
+        return ShardWorker(
+            stage,
+            seen,
+            self.artifacts[stage.name],
+            self.identities[stage.name],
+            fused_layers=self.config.compute.fused_layers,
+        )
 
     def of_all_rounds(self, name: str) -> list[Artifact]:
         """A stage's artifact, after those of the run's earlier rounds."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
+from rayflow.models.fused_layers import FusedLayers
 from rayflow.storage.paths import Place, as_place
 from rayflow.training.options import Objective, TrainOptions
 
@@ -40,6 +41,7 @@ class TrainJob:
     orders: int = 1
     memory_limit: MemorySettings | None = None
     ordinary_path: Place | None = None
+    fused_layers: FusedLayers = "auto"
 
     @property
     def metrics_path(self) -> Place:

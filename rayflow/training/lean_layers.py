@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator
-from functools import cache, cached_property, partial
-from types import FunctionType
+from functools import cached_property, partial
 from typing import Any
 
 import torch
 from torch import nn
 from torch.nn.functional import silu
+
+from rayflow.models.fused_layers import is_llama_mlp, is_llama_norm
 
 _RECIPE = "_rayflow_recipe"
 
@@ -39,25 +40,9 @@ def lean_layers(model: Any, device: torch.device) -> Iterator[None]:
 
 
 def _lean_forward(module: nn.Module) -> Callable[..., torch.Tensor] | None:
-    from transformers.activations import SiLUActivation
-
-    kind: Any = type(module)
-    lean = None if "forward" in vars(module) else _by_code(kind)
-    return None if lean is _mlp and type(module.act_fn) not in (nn.SiLU, SiLUActivation) else lean
-
-
-@cache
-def _by_code(kind: Any) -> Callable[..., torch.Tensor] | None:
-    """transformers copies these two classes into each family under another name, so their bytecode identifies them."""
-    from transformers.models.llama.modeling_llama import LlamaMLP, LlamaRMSNorm
-
-    def code(each: type[nn.Module]) -> tuple[Any, ...]:
-        found = each.forward.__code__
-        return found.co_code, found.co_names, found.co_consts
-
-    if not isinstance(kind.forward, FunctionType):
+    if "forward" in vars(module):
         return None
-    return {code(LlamaRMSNorm): _norm, code(LlamaMLP): _mlp}.get(code(kind))
+    return _norm if is_llama_norm(module) else _mlp if is_llama_mlp(module) else None
 
 
 class _Recipe:

@@ -10,6 +10,7 @@ from dataclasses import replace
 import numpy as np
 
 from rayflow.models.attention import kernels
+from rayflow.models.fused_operations import CHECKS
 from rayflow.storage.paths import delete
 from rayflow.training.backends.base import Backend
 from rayflow.training.best_checkpoint import Chooser
@@ -92,7 +93,8 @@ def _train(
                 metrics = steps.run(number, plan, timer.advance)
             if number == done + 1 and backend.rank == 0:
                 attention = " and ".join(sorted(kernels.USED)) or "the model's own"
-                replace(settings, attention=attention).write(job.memory_path)
+                fused = ", ".join(f"{name} {outcome}" for name, outcome in CHECKS.items())
+                replace(settings, attention=attention, fused=fused).write(job.memory_path)
             begin = time.monotonic()
             if chooser is not None and (validation := chooser.after(number, steps.total)):
                 timer.add_validation(time.monotonic() - begin)

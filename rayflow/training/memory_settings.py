@@ -21,6 +21,7 @@ class MemorySettings:
         estimated_bytes: the estimated peak on each GPU; None where it is not known.
         min_workers: the fewest such GPUs that could resume this training.
         attention: the kernels of the first step; "" before it.
+        fused: the times of the fused and the plain operations; "" without fused layers.
     """
 
     zero_stage: int
@@ -31,6 +32,7 @@ class MemorySettings:
     estimated_bytes: float | None = None
     min_workers: int = 1
     attention: str = ""
+    fused: str = ""
 
     @property
     def values(self) -> dict[str, Any]:
@@ -42,6 +44,8 @@ class MemorySettings:
         line = f"Training with {as_text(self.values)}"
         if self.estimated_bytes is not None:
             line += f": about {memory(self.estimated_bytes)} of {memory(self.gpu_bytes)} per GPU"
+        if self.fused:
+            line += f". Fused layers: {self.fused}"
         return f"{line}. Attention kernel: {self.attention}." if self.attention else f"{line}."
 
     def write(self, path: Place) -> None:

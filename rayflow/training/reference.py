@@ -9,6 +9,7 @@ import numpy as np
 
 from rayflow.core.rows import StartResponse
 from rayflow.errors import StageError
+from rayflow.models.fused_layers import fuse_layers
 from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.training.pack import Branches, Layout, first_equal, lengths_of, pack
 
@@ -45,7 +46,9 @@ class ReferenceScorer:
         """
         from rayflow.models.loading import load_model
 
-        self.hold(load_model(self.model_name, self.precision))
+        model = load_model(self.model_name, self.precision)
+        fuse_layers(model)
+        self.hold(model)
 
     def hold(self, model: Any) -> None:
         """Take a transformers model that is loaded already, in place of `setup`."""

@@ -21,6 +21,7 @@ from rayflow.errors import ModelError
 from rayflow.models.chat.template import PAIR_ENCODING, POLICY_ENCODING, RANKER_ENCODING
 from rayflow.models.device_map import disable_cudnn_attention
 from rayflow.models.encoder_decoder import response_logits
+from rayflow.models.fused_layers import fuse_layers, set_fused_layers
 from rayflow.models.loading import (
     Precision,
     disable_dropout,
@@ -278,6 +279,8 @@ def build_scorer(job: TrainJob) -> ResponseScorer | RewardScorer:
         scorer = ResponseScorer(_policy(job))
     if job.objective == "ranker":
         setattr(scorer.model.config, *RANKER_ENCODING)
+    set_fused_layers(job.fused_layers)
+    fuse_layers(scorer.model)
     scorer.train()
     disable_dropout(scorer.model)
     if options.gradient_checkpointing:

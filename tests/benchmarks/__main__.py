@@ -25,6 +25,7 @@ NAMES = (
     "score",
     "select",
     "train",
+    "fused",
     "reference",
     "quickstart",
     "select-scale",

@@ -31,6 +31,7 @@ from rayflow.endpoints.options import endpoints_in
 from rayflow.endpoints.scope import Account, charged_to
 from rayflow.engines.base import EngineNeeds
 from rayflow.errors import RayflowError, StageError
+from rayflow.models.fused_layers import FusedLayers, set_fused_layers
 from rayflow.redaction import hide, redact_exception
 from rayflow.runtime.activity import counted_shard
 from rayflow.runtime.waiting import cancellable
@@ -239,6 +240,7 @@ class StageContext:
     console: Console
     on_step: Callable[[dict[str, float]], None] = lambda metrics: None  # noqa: E731
     run_steps: Callable[[Sequence[Step], Place], dict[str, Artifact]] = lambda steps, folder: {}  # noqa: E731
+    fused_layers: FusedLayers = "auto"
 
 
 @dataclass(frozen=True)
@@ -278,9 +280,11 @@ class ShardWorker:
     identity: dict[str, Any] | None = None
     guests: tuple[tuple[int, ShardWorker | None], ...] = ()
     account: Account | None = None
+    fused_layers: FusedLayers = "auto"
 
     def setup(self) -> None:
         """Load what the stage needs, for its guests too."""
+        set_fused_layers(self.fused_layers)
         self.stage.setup()
         self.lend_to_guests()
 

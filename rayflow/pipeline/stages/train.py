@@ -147,7 +147,15 @@ class TrainStage(WholeStage):
         if unshared := self.why_unshared():
             context.console.print(f"[yellow]Training runs without prefix sharing:[/] {unshared}.")
         job = TrainJob(
-            self.options, self.model, groups, folder, self.seed, judge, self.objective, self.orders
+            self.options,
+            self.model,
+            groups,
+            folder,
+            self.seed,
+            judge,
+            self.objective,
+            self.orders,
+            fused_layers=context.fused_layers,
         )
         if self.ordinary:
             job = replace(job, ordinary_path=self._write_ordinary(context))
