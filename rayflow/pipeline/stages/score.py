@@ -59,6 +59,7 @@ from rayflow.rewards.base import (
     reward_needs,
     scored,
 )
+from rayflow.rewards.classifier.prefetch import prefetched
 from rayflow.rewards.functions.sampled import sampled_texts
 from rayflow.rewards.guards import SETTINGS
 from rayflow.rewards.judge.reward import recorded_assessments
@@ -164,7 +165,9 @@ class ScoreStage(ShardStage):
             )
         if self._needs.waits:
             return await asyncio.gather(*(asyncio.to_thread(counted_call, self._one, row) for row in rows))
-        return [counted_call(self._one, row) for row in rows]
+        # Other prompts in a pass change a score's rounding, and two models' equal responses would no longer tie.
+        ready = rows if self.compared else prefetched(self._reward, rows)
+        return [counted_call(self._one, row) for row in ready]
 
     def _overlapped(self, row: Responses) -> Scores | Failure:
         """Members beside the judge need not be thread-safe: they score one prompt at a time."""

@@ -5,6 +5,7 @@ Row in: a prompt with its responses. Row out: one logit per response, no sigmoid
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from importlib.util import find_spec
@@ -18,16 +19,22 @@ from rayflow.core.options import KindOptions
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, DataError, RewardError, StageError
 from rayflow.models.chat.template import PAIR_ENCODING
+from rayflow.models.fused_layers import fuse_layers
 from rayflow.models.loading import classifier_config, load_sequence_classifier
 from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import base_of, config_path, loadable, resolve_model
 from rayflow.rewards.base import PointwiseOptions
 from rayflow.rewards.classifier.head import classifier_labels, label_index, require_classifier
-from rayflow.rewards.classifier.input_encoder import InputEncoder, Pooling, Truncation
+from rayflow.rewards.classifier.input_encoder import Encoded, InputEncoder, Pooling, Truncation
 from rayflow.rewards.classifier.input_format import InputFormat, detect_format, is_decoder, trained_by_rayflow
 from rayflow.rewards.classifier.transformers_scorer import TransformersScorer
 from rayflow.rewards.classifier.vllm_scorer import VllmScorer, vllm_serves, why_not_served
 from rayflow.rewards.models import Dtype, checked_max_length, load_config, load_weights, stored_dtype
+
+Key = tuple[str, str, bool]
+"""A prompt's id, a response, and whether that has ended."""
+_TOKENIZING = threading.Lock()
+"""A fast tokenizer's truncation is shared state."""
 
 
 class ClassifierReward:
@@ -109,6 +116,7 @@ class ClassifierReward:
         self.options = options
         self._scorer: TransformersScorer | VllmScorer | None = None
         self._label = 0
+        self.prefetched: dict[Key, float] = {}
 
     @property
     def models(self) -> tuple[str, ...]:
@@ -189,6 +197,7 @@ class ClassifierReward:
             )
             return
         model = load_weights(load_sequence_classifier, options.model, options.dtype, options.device)
+        fuse_layers(model)
         shared = why_not_shared(config, max_length) is None
         if shared:  # the families that tests cover
             from rayflow.models.packed_weights import pack_weights
@@ -218,10 +227,31 @@ class ClassifierReward:
         # Low temperatures repeat themselves: each text is read once, with its end and without.
         ended = [True] * len(responses) if cut is None else (~np.asarray(cut, bool)).tolist()
         answers = list(zip(responses, ended, strict=True))
-        position = {answer: i for i, answer in enumerate(dict.fromkeys(answers))}
-        encoded = self.encoder.encode(prompt, list(position))
-        logits = self._scorer.logits(encoded.input_ids, encoded.token_type_ids)[:, self._label]
-        return logits[[position[answer] for answer in answers]]
+        keys, scores = [(prompt.prompt_id, *answer) for answer in answers], self.prefetched
+        if not all(key in scores for key in keys):
+            scores = self.score_groups([self.tokenize(prompt, answers)])
+        return np.array([scores[key] for key in keys])
+
+    def tokenize(self, prompt: Prompt, answers: Sequence[tuple[str, bool]]) -> tuple[list[Key], Encoded]:
+        """One prompt's distinct responses, for `score_groups`."""
+        distinct = list(dict.fromkeys(answers))
+        with _TOKENIZING:
+            return [(prompt.prompt_id, *each) for each in distinct], self.encoder.encode(prompt, distinct)
+
+    def score_groups(self, groups: Sequence[tuple[list[Key], Encoded]]) -> dict[Key, float]:
+        """The rewards of several prompts' responses."""
+        assert self._scorer is not None
+        if isinstance(self._scorer, VllmScorer):
+            logits = np.concatenate(
+                [self._scorer.logits(each.input_ids, each.token_type_ids) for _, each in groups]
+            )
+        else:
+            sequences = [ids for _, each in groups for ids in each.input_ids]
+            types = [ids for _, each in groups for ids in each.token_type_ids or ()]
+            logits = self._scorer.logits(sequences, types or None, [len(keys) for keys, _ in groups])
+        return dict(
+            zip((key for keys, _ in groups for key in keys), logits[:, self._label].tolist(), strict=True)
+        )
 
 
 def _check_settings(options: ClassifierReward.Config, encoder: InputEncoder) -> None:

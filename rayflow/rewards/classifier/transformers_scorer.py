@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import accumulate, pairwise
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -22,6 +23,8 @@ from rayflow.rewards.models import batches
 if TYPE_CHECKING:
     import torch
 
+_Group = tuple[int, Sequence[int]]
+"""The length of a common prefix, and the indices of the sequences that have it."""
 _UNPADDED = frozenset({"xlnet", "fnet"})
 """Padding on the right changes their scores: XLNet is read at the last position, and FNet has no attention mask."""
 _CPU_BATCH_TOKENS = 1536
@@ -48,9 +51,14 @@ class TransformersScorer:
         self._prompt_once = PromptOnce(model, batch_tokens) if shared else None
 
     def logits(
-        self, sequences: Sequence[list[int]], token_type_ids: Sequence[list[int]] | None = None
+        self,
+        sequences: Sequence[list[int]],
+        token_type_ids: Sequence[list[int]] | None = None,
+        group_sizes: Sequence[int] = (),
     ) -> np.ndarray:
         """Raw values of the head, no sigmoid: [n, labels] float64. `token_type_ids` are for an encoder's pairs.
+
+        `group_sizes` counts the sequences of each prompt, if there are several prompts.
 
         Raises:
             RewardError: the accelerator's memory is too small.
@@ -60,7 +68,7 @@ class TransformersScorer:
         try:
             with torch.inference_mode():
                 if self._prompt_once is not None:
-                    return _values(self.model.score(self._prompt_once.last_states(sequences)))
+                    return _values(self.model.score(self._prompt_once.last_states(sequences, group_sizes)))
                 places = list(batches([len(s) for s in sequences], self._batch_tokens))
                 found = np.concatenate([self._padded(sequences, token_type_ids, batch) for batch in places])
                 return found[np.argsort(np.concatenate(places))]
@@ -142,26 +150,39 @@ class PromptOnce:
         self._base = model.base_model
         self._batch_tokens = batch_tokens
 
-    def last_states(self, sequences: Sequence[list[int]]) -> torch.Tensor:
-        """Hidden states at the last token: [n, h], of n sequences of one token or more."""
+    def last_states(self, sequences: Sequence[list[int]], group_sizes: Sequence[int] = ()) -> torch.Tensor:
+        """Hidden states at the last token: [n, h], of n sequences of one token or more. Small groups share a row."""
         import torch
 
-        shared = common_prefix(sequences)
-        rows = list(row_batches([len(s) - shared for s in sequences], shared, self._batch_tokens))
-        memory: Memory | None = {} if len(rows) > 1 else None
+        borders = pairwise(accumulate(group_sizes or [len(sequences)], initial=0))
+        groups = [(common_prefix(sequences[a:b]), range(a, b)) for a, b in borders]
+        sizes = [shared + sum(len(sequences[i]) - shared for i in own) for shared, own in groups]
+        states, order = [], list[int]()
         with torch.inference_mode():
-            states = [self._row([sequences[i] for i in row], shared, memory) for row in rows]
-            places = torch.tensor([i for row in rows for i in row], device=states[0].device)
-            return torch.cat(states)[places.argsort()]
+            for members in row_batches(sizes, 0, self._batch_tokens):
+                rows: list[list[_Group]] = [[groups[i] for i in members]]
+                if len(members) == 1:
+                    shared, own = groups[members[0]]
+                    parts = row_batches([len(sequences[i]) - shared for i in own], shared, self._batch_tokens)
+                    rows = [[(shared, [own[i] for i in part])] for part in parts]
+                memory: Memory | None = {} if len(rows) > 1 else None
+                states += [self._row(sequences, row, memory) for row in rows]
+                order += [i for row in rows for _, indices in row for i in indices]
+            return torch.cat(states)[torch.tensor(order, device=states[0].device).argsort()]
 
-    def _row(self, sequences: list[list[int]], shared: int, memory: Memory | None) -> torch.Tensor:
-        """Hidden states [m, h] of m sequences in one row."""
+    def _row(
+        self, sequences: Sequence[list[int]], groups: list[_Group], memory: Memory | None
+    ) -> torch.Tensor:
+        """Hidden states [m, h] of the m sequences of these groups, in one row."""
         import torch
 
-        device = self._base.device
-        row = forked_row([(shared, [len(s) - shared for s in sequences])], device, memory)
-        prompt = [] if memory else sequences[0][:shared]
-        ids = torch.tensor([[*prompt, *(token for s in sequences for token in s[shared:])]], device=device)
+        device, tokens = self._base.device, list[int]()
+        lengths = [(shared, [len(sequences[i]) - shared for i in own]) for shared, own in groups]
+        row = forked_row(lengths, device, memory)
+        for shared, own in groups:
+            tokens += [] if memory else sequences[own[0]][:shared]
+            tokens += [token for i in own for token in sequences[i][shared:]]
+        ids = torch.tensor([tokens], device=device)
         with _last_mlp_only_at(self._base, row.ends):
             found = self._base(input_ids=ids, position_ids=row.position_ids, use_cache=False, branches=row)
         hidden = found.last_hidden_state[0]  # on another device, where the layers are spread
