@@ -60,7 +60,11 @@ def _free_ports(number: int) -> list[int]:
 
 @contextlib.contextmanager
 def ray_head(
-    token: str | None, num_cpus: int = 3, python: str = sys.executable, metrics_ms: int = 500
+    token: str | None,
+    num_cpus: int = 3,
+    python: str = sys.executable,
+    metrics_ms: int = 500,
+    autoscaling: dict | None = None,
 ) -> Iterator[Head]:
     """Start a head, with token authentication or without, and end it with everything that it started."""
     folder = Path(
@@ -98,6 +102,13 @@ def ray_head(
     # The cluster must run what is sent to it, not what this machine's repository holds.
     served = {key: value for key, value in env.items() if key != "PYTHONPATH"} | _SERVED
     served["RAY_metrics_report_interval_ms"] = str(metrics_ms)
+    if autoscaling is not None:
+        env["RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"] = (
+            "0"  # on any system, all nodes then take the loopback address
+        )
+        served |= {"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
+        served |= _write_autoscaling(folder / "autoscaling.yaml", autoscaling, num_cpus, f"127.0.0.1:{gcs}")
+        command.append(f"--autoscaling-config={folder / 'autoscaling.yaml'}")
     with open(folder / "head.log", "w") as log:
         process = subprocess.Popen(command, env=served, stdout=log, stderr=log, start_new_session=True)
     head = Head(
@@ -112,6 +123,43 @@ def ray_head(
         yield head
     finally:
         _end(process, folder)
+
+
+def _write_autoscaling(path: Path, settings: dict, num_cpus: int, address: str) -> dict[str, str]:
+    """Configure the autoscaler and the node provider of `ray.cluster_utils.AutoscalingCluster`; returns variables.
+
+    That class itself calls `ray stop --force`, which ends every Ray on the machine.
+    """
+    from ray.autoscaler._private.fake_multi_node.node_provider import FAKE_HEAD_NODE_ID, FAKE_HEAD_NODE_TYPE
+
+    head = {FAKE_HEAD_NODE_TYPE: {"resources": {"CPU": num_cpus}, "node_config": {}, "max_workers": 0}}
+    flags = ("use_node_id_as_ip", "disable_node_updaters", "disable_launch_config_check", "launch_multiple")
+    # As an external provider, because Ray's wheel lacks the file with the defaults of `fake_multinode`.
+    provider = {
+        "type": "external",
+        "module": "ray.autoscaler._private.fake_multi_node.node_provider.FakeMultiNodeProvider",
+        "head_node_id": FAKE_HEAD_NODE_ID,
+        "gcs_address": address,
+    }
+    commands = ("initialization", "setup", "head_setup", "worker_setup", "head_start_ray", "worker_start_ray")
+    config = settings | {
+        "cluster_name": "test",
+        "max_workers": 8,
+        "provider": provider | dict.fromkeys(flags, True),
+        "available_node_types": settings["available_node_types"] | head,
+        "head_node_type": FAKE_HEAD_NODE_TYPE,
+        "auth": {},
+        "file_mounts": {},
+        "cluster_synced_files": [],
+        **{f"{name}_commands": [] for name in commands},
+    }
+    path.write_text(json.dumps(config))
+    return {
+        **dict.fromkeys(
+            ("AUTOSCALER_UPDATE_INTERVAL_S", "RAY_FAKE_CLUSTER", "RAY_enable_autoscaler_v2"), "1"
+        ),
+        **dict.fromkeys(("RAY_CLOUD_INSTANCE_ID", "RAY_OVERRIDE_NODE_ID_FOR_TESTING"), FAKE_HEAD_NODE_ID),
+    }
 
 
 @contextlib.contextmanager

@@ -14,28 +14,26 @@ import os
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 from jsonschema import Draft7Validator, Draft202012Validator
+
+from tests.public_data import missing
 
 ROOT = Path(__file__).parents[2]
 FOLDER_VARIABLE = "RAYFLOW_KUBERAY_SCHEMAS"
 
 
-def schema_folder() -> Path | None:
-    """Where the schemas lie: the variable's folder, or a `schemas` folder of a neighbour of this checkout."""
-    if FOLDER_VARIABLE in os.environ:
-        return Path(os.environ[FOLDER_VARIABLE])
-    found = sorted(ROOT.parent.glob("*/schemas/ray.io_rayclusters.yaml"))
-    return found[0].parent if found else None
+def schema_folder() -> Path:
+    """The test is skipped without it."""
+    if not os.environ.get(FOLDER_VARIABLE):
+        missing(f"{FOLDER_VARIABLE} names no directory with KubeRay's ray.io_*.yaml")
+    return Path(os.environ[FOLDER_VARIABLE]).absolute()
 
 
 @functools.cache
 def kuberay(kind: str) -> Draft202012Validator:
     """What checks a kind of ray.io/v1, strictly; skips the test where the schemas are not at hand."""
     folder = schema_folder()
-    if folder is None:
-        pytest.skip(f"set {FOLDER_VARIABLE} to a folder with KubeRay's ray.io_*.yaml (its config/crd/bases)")
     loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
     definition = yaml.load((folder / f"ray.io_{kind.lower()}s.yaml").read_text(), loader)
     (version,) = [v for v in definition["spec"]["versions"] if v["name"] == "v1"]

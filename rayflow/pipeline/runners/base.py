@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 
 
 Metrics = dict[str, float]
+Log = Callable[[str], None]
 OnStep = Callable[[Metrics], None]
 
 
@@ -49,6 +50,9 @@ class Runner(Protocol):
         Returns:
             The metrics of every step, from the first.
         """
+
+    def beside_trainers(self, work: Callable[[Log], None], log: Log) -> None:
+        """Call `work` here, or with `compute.evaluate_on_trainers` on a trainer's node. It logs its progress."""
 
     def release(self) -> None:
         """End resident workers, so that the next step imports the user's code again."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from rayflow.config import ComputeOptions, PoolOptions
-from rayflow.pipeline.runners.base import Metrics, OnStep
+from rayflow.pipeline.runners.base import Log, Metrics, OnStep
 from rayflow.pipeline.runners.bundles import bundles, gather_and_unwind, run_bundle
 from rayflow.pipeline.runners.resident import Residents
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
@@ -53,6 +53,10 @@ class LocalRunner:
         with self._residents.training():
             _train(job, on_step)
         return read_metrics(job.metrics_path)
+
+    def beside_trainers(self, work: Callable[[Log], None], log: Log) -> None:
+        """In this process."""
+        work(log)
 
     def release(self) -> None:
         """Close the resident engine and reward."""

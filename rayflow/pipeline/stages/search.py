@@ -14,6 +14,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rayflow.core.formatting import duration, percent, verbatim
@@ -153,7 +154,8 @@ class SearchStage(TrainStage):
         candidate, training = Candidate(learning_rate=rate, scale=scale), _training(folder, rate)
         model = _model(folder, rate, scale)
         if scale < 1 and not (model / CHECKSUMS).is_file():
-            write_average(self.model, training / "model", scale, model, context.console.print)
+            average = partial(write_average, self.model, training / "model", scale, model)
+            context.runner.beside_trainers(average, context.console.print)
         elif scale == 1 and not (training / _TRAINED).exists():
             training.mkdir(parents=True, exist_ok=True)
             choose = self.options.choose if self.options.validates_checkpoints else None

@@ -24,7 +24,7 @@ from rayflow.errors import StageError
 from rayflow.pipeline.placement import OTHER_MACHINES, check_groups, machine, models_on_cpus, shortages
 from rayflow.pipeline.progress.workers import HEARTBEATS
 from rayflow.pipeline.run_dir import run_name
-from rayflow.pipeline.runners.base import Metrics, OnStep
+from rayflow.pipeline.runners.base import Log, Metrics, OnStep
 from rayflow.pipeline.runners.executors import RAY_DATA, RAY_TRAIN, RESIDENT, record_executor
 from rayflow.pipeline.runners.ray.auth import keep_token_private, make_private_token, open_to_others
 from rayflow.pipeline.runners.ray.checkpoints import is_begun_by_ray_train
@@ -35,7 +35,7 @@ from rayflow.pipeline.runners.ray.monitor import (
     record_step,
     stall_watch,
 )
-from rayflow.pipeline.runners.ray.stream import StreamOptions, run_stream
+from rayflow.pipeline.runners.ray.stream import StreamOptions, run_stream, run_whole
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
 from rayflow.runtime.hardware import malloc_tunables
 from rayflow.runtime.processes import environment
@@ -215,6 +215,19 @@ class RayRunner:
             self.release()
             record_executor(self._logs, RAY_TRAIN)
             return train_with_ray(job, compute, "checkpoints", job.output_dir, on_metrics).metrics_history
+
+    def beside_trainers(self, work: Callable[[Log], None], log: Log) -> None:
+        """As a task with a training worker's CPUs, which keeps that node from being released and started again."""
+        pool = self._compute.train
+        if not (self._compute.evaluate_on_trainers and pool.resources) or self._residents is not None:
+            return work(log)
+        task = ray.remote(num_cpus=pool.num_cpus, resources=dict(pool.resources), max_calls=1)(run_whole)
+        try:
+            ray.get(task.remote(work, self._logs, os.getcwd()))
+        except ray.exceptions.RayTaskError as error:
+            raise error.cause from None
+        except ray.exceptions.RayError as error:
+            raise StageError(f"A task on a trainer's node was lost. Run again to resume. {error}") from error
 
     def release(self) -> None:
         """End the resident workers."""

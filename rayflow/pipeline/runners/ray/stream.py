@@ -36,6 +36,7 @@ from rayflow.config.run import WorkerRange
 from rayflow.core.formatting import count
 from rayflow.errors import EngineDeadError, RayflowError, StageError
 from rayflow.pipeline.runners.bundles import bundles, count_own, fair_share, run_bundle
+from rayflow.pipeline.runners.ray.autoscaling import without_resource_requests
 from rayflow.pipeline.runners.ray.heartbeat import (
     count_failed_start,
     forget_failed_starts,
@@ -57,6 +58,7 @@ from rayflow.runtime.hardware import compute_on_all_cores, cores_to_share, gpu_t
 from rayflow.runtime.hidden_packages import hide_broken_packages
 from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.runtime.secrets import unseal
+from rayflow.runtime.waiting import notify
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.log_file import LogFile
 from rayflow.storage.notices import publish_notices
@@ -147,6 +149,17 @@ def run_task(batch: Batch, worker: ShardWorker, folder: str) -> Batch:
     return batch
 
 
+def run_whole(work: Callable[[Callable[[str], None]], None], logs: Place, folder: str) -> None:
+    """A task without shards or GPUs, whose progress goes to the driver as notices."""
+    hide_broken_packages()
+    work_in(folder)
+    unseal()
+    redact_streams()
+    hide_gpus()
+    publish_notices(logs)
+    work(notify)
+
+
 def _bundles_of(batch: Batch) -> list[range]:
     return [range(start, stop) for start, stop in zip(batch["shard"], batch["stop"], strict=True)]
 
@@ -223,7 +236,7 @@ def _run_pipeline(
     for worker in workers:
         data = _add(data, worker, options, alone, channel, count_own(workers[0], pending), len(pending))
     try:
-        with watched(workers, options, channel):
+        with watched(workers, options, channel), without_resource_requests(pools):
             for _ in data.iter_batches(batch_size=1, prefetch_batches=0):
                 check()
     except (ray.exceptions.RayError, RuntimeError) as error:
@@ -259,7 +272,15 @@ def _add(
         resources["resources"] = dict(pool.resources)
     if not stage.actor:
         given = {"worker": worker, "folder": os.getcwd()}
-        return data.map_batches(run_task, batch_size=1, fn_kwargs=given, **resources)
+        # A task reserves a fraction of a CPU, and each concurrent one starts a process with all its imports.
+        cores = max(1, int(ray.cluster_resources().get("CPU", 1)), pool.most_workers)
+        return data.map_batches(
+            run_task,
+            batch_size=1,
+            compute=ray.data.TaskPoolStrategy(size=cores),
+            fn_kwargs=given,
+            **resources,
+        )
     share = fair_share(pool, num_bundles)
     # An actor that gets no shard would still load its model, and make an autoscaler start a node.
     size = min(pool.num_workers, with_guests) if isinstance(pool.num_workers, int) else pool.num_workers
