@@ -104,13 +104,22 @@ def write_project(
 
 
 def _on_one_gpu(text: str) -> str:
-    """The compute block is the last one of every start."""
-    text = re.sub(
-        r"(?ms)^compute:\n.*",
-        lambda block: re.sub(r"(?m)^  (sample|reference|train):.*\n", "", block[0]),
-        text,
-    )
-    return text + "".join(f"  {name}: {_yaml(pool)}\n" for name, pool in _GPU_POOLS.items())
+    for name, pool in _GPU_POOLS.items():
+        text = _with_setting(text, f"compute.{name}", _yaml(pool))
+    return text
+
+
+def _with_setting(text: str, path: str, value: str) -> str:
+    """YAML with the line of one setting replaced, or added after its block's last line. Other comments stay."""
+    *parents, name = path.split(".")
+    block: Any = yaml.compose(text, yaml.SafeLoader)
+    for parent in parents:
+        block = next(child for key, child in block.value if key.value == parent)
+    key, old = next((each for each in block.value if each[0].value == name), block.value[-1])
+    lines, end = text.splitlines(keepends=True), old.end_mark.line + 1
+    start = key.start_mark.line if key.value == name else end
+    lines[start:end] = [f"{' ' * key.start_mark.column}{name}: {value}\n"]
+    return "".join(lines)
 
 
 def _yaml(value: Any) -> str:
@@ -129,16 +138,16 @@ def _yaml(value: Any) -> str:
 
 def _shipped(config: str, name: str) -> dict[str, str]:
     text = _bundled(f"jobs/configs/{config}")
-    text = re.sub(r"^name: .*$", f"name: {name}", text, flags=re.MULTILINE)
+    text = _with_setting(text, "name", _yaml(name))
     # A demo's fixed rate suits only its own model and prompts.
-    text = re.sub(r"learning_rate: [0-9].*", "learning_rate: auto", text)
-    text = text.replace(", reader_version: 2", "")  # it keeps the split that a demo was measured with
+    text = _with_setting(text, "train.learning_rate", "auto    # tries a few rates, and keeps the best model")
     prompts = parse_yaml(text)["prompts"]
     # Where one file is split by `hash_range`, it is written once, as the training prompts.
     targets = {prompts["train"]["path"]: _TRAIN}
     targets.setdefault(prompts["evaluation"]["path"], _EVALUATION)
-    for source, target in targets.items():
-        text = text.replace(source, target)
+    for split, source in prompts.items():
+        source.pop("reader_version", None)  # it keeps the split that a demo was measured with
+        text = _with_setting(text, f"prompts.{split}", _yaml(source | {"path": targets[source["path"]]}))
     return {target: _bundled(source) for source, target in targets.items()} | {PROJECT: text}
 
 
