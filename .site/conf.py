@@ -32,7 +32,8 @@ API = """
 
 ```{eval-rst}
 .. automodule:: rayflow
-   :members: run, open, generate, score, submit, rejection_sample, Run, SubmittedJob, RayflowError
+   :members:
+   :exclude-members: refresh
 .. autofunction:: rayflow.refresh.api.refresh
 ```
 """

@@ -52,6 +52,7 @@ def test_a_job_is_submitted_with_more_samplers_and_then_scheduled(tiny_model, tm
         done = typed(block("bash", "submit run.yaml --address"), "--python", sys.executable)
         assert done.returncode == 0, done.stdout + done.stderr
         assert list(Path("runs/tickets").glob("*-train/model/*.safetensors"))
+        assert len(list(Path("runs/tickets/logs").glob("sample-*.log"))) == 2, "one for each sampler"
 
         refresh, schedule, _ = block("bash", "refresh night.yaml").splitlines()
         done = typed(refresh, "--set", "compute.runner=local")

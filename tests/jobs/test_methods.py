@@ -83,6 +83,7 @@ EXPECTED = {
     "r-dpo": Method(K, K // 2, "r_dpo", reference=True),
     "raft": Method(1, 0, "cross_entropy", reference=False),
     "raft-tournament": Method(1, 0, "cross_entropy", reference=False),
+    "recommended": Method(K, K // 2, "sft_dpo", reference=True),
     "rest": Method(above, 0, "cross_entropy", reference=False),
     "rest-global": Method(above, 0, "cross_entropy", reference=False),
     "right-wrong": Method(N, clearly_worse, "sigmoid_norm", reference=True),

@@ -1,0 +1,7 @@
+# The recommended recipe (jobs/choosing.md): rejection sampling at any reward scale, SFT on the better response of each
+# pair, and a small DPO term. Without `select` and `pair`, this loss chooses these settings by itself.
+extends: ../sentiment.yaml
+name: recommended
+select: {kind: rejection, beta: auto, num_accepted: 8}
+pair: {kind: first_round, ties: random}
+train: {loss: {kind: sft_dpo}}
