@@ -138,12 +138,13 @@ def test_the_held_out_prompts_share_no_topic_or_wording_with_the_training_prompt
         assert not texts(train) & texts(held_out)
 
 
-def test_the_held_out_facts_share_no_name_or_value_with_the_training_facts():
-    made = runpy.run_path(str(ROOT / "jobs/prompts/make_facts.py"))
+@pytest.mark.parametrize("script", ["make_facts.py", "make_demo.py"])
+def test_the_held_out_facts_share_no_name_or_value_with_the_training_facts(script):
+    made = runpy.run_path(str(ROOT / "jobs/prompts" / script))
     for name, rows in made["FILES"].items():
         assert list(map(json.loads, (ROOT / "jobs/prompts" / name).read_text().splitlines())) == rows
-    train, held_out = made["FILES"].values()
-    texts = " ".join(row["messages"][0]["content"] for row in train)
+    *seen, held_out = made["FILES"].values()
+    texts = " ".join(row["messages"][0]["content"] for rows in seen for row in rows)
     for row in held_out:
         for value in row["kwargs"][0]["keywords"]:
             assert value in row["messages"][0]["content"] and not re.search(rf"\b{value}\b", texts)

@@ -1,7 +1,7 @@
-# RSO on a laptop: a 135M-parameter model learns to shorten a text without losing a fact.
-# A reward model trains it, and an independent check evaluates it. For a cluster, change `compute` and the models.
+# The demo of version 0.5, with eight templates of text, for the runs and studies that name this file.
+# `rayflow quickstart` runs demo.yaml.
 name: quickstart
-seed: 2    # picked for its result; tests/benchmarks/README.md has three seeds
+seed: 2    # picked for its result, among three
 
 # The policy: it samples, and it is trained. A Hub id or a local directory.
 model: HuggingFaceTB/SmolLM2-135M-Instruct

@@ -41,7 +41,7 @@ _WITH_WRONG = ("function", "chain", "by_task")
 _LONG = ("math", "code", "chain", "by_task")
 """Starts whose right responses have steps or a program."""
 _RAFT = "{kind: sft}                # rejection sampling fine-tuning (RAFT) on the right responses; or dpo"
-_RSO = "{kind: sft_dpo}            # rejection sampling accepts 8 candidates, as 4 pairs: SFT on the chosen, and DPO"
+_RSO = "{kind: sft_dpo}            # SFT on the better response of each pair, and DPO"
 _DPO = (
     "{kind: weighted_sum, parts: [{loss: {kind: dpo, gamma: 0.3}}, {loss: chosen_likelihood}]}"
     "    # DPO with an NLL term; gamma is TRL's beta"
@@ -170,7 +170,7 @@ def _from_templates(reward: str | None, name: str, fit: Fit | None, has_gpu: boo
         reward=reward and _reward_block(reward),
         loss=loss,
         num_candidates=64 if loss == _RSO else 16,
-        batch_size=2 if loss == _RSO else 4,
+        is_rso=loss == _RSO,
         max_tokens=max_tokens,
         pools=_GPU_POOLS if has_gpu else {"train": {"num_workers": 1}},
     )

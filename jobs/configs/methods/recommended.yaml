@@ -1,7 +1,7 @@
 # The recommended recipe (jobs/choosing.md): rejection sampling at any reward scale, SFT on the better response of each
-# pair, and a small DPO term. Without `select` and `pair`, this loss chooses these settings by itself.
+# pair, and a small DPO term.
 extends: ../sentiment.yaml
 name: recommended
-select: {kind: rejection, beta: auto, num_accepted: 8}
+select: {kind: rejection, beta: auto, num_accepted: 4}
 pair: {kind: first_round, ties: random}
-train: {loss: {kind: sft_dpo}}
+train: {loss: {kind: sft_dpo}, num_epochs: 2}

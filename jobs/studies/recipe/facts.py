@@ -16,7 +16,7 @@ def counts(path: Path) -> str:
     for row in map(json.loads, lines):
         prompt, response = row["messages"][0]["content"], row["response"]
         complete += all(each.lower() in response.lower() for each in row["kwargs"][0]["keywords"])
-        regions += any(each not in prompt for each in re.findall(r", ([A-Z]\w+)", response))
+        regions += not set(re.findall(r", ([A-Z]\w+)", response)) <= set(re.findall(r"\w+", prompt))
     return f"{path.stem}: of {len(lines)} responses, {complete} have all facts, and {regions} add a region"
 
 

@@ -1,0 +1,61 @@
+# RSO on a laptop: a 135M-parameter model learns to shorten a text without losing a fact.
+# A reward model trains it, and an independent check evaluates it. For a cluster, change `compute` and the models.
+name: quickstart
+seed: 1
+
+# The policy: it samples, and it is trained. A Hub id or a local directory.
+model: HuggingFaceTB/SmolLM2-135M-Instruct
+
+prompts:
+  train: {path: jobs/prompts/demo-train.jsonl}
+  evaluation: {path: jobs/prompts/demo-test.jsonl}    # other names, towns and values, and eight more kinds of subject
+
+# Rewards do not see this message. With the instruction in the prompt, the reward model prefers responses that repeat it.
+chat: {system: "You are an assistant for text re-writing. Rewrite the input text as one or two concise sentences that preserve all its facts."}
+
+sample:
+  num_candidates: 64
+  temperature: 0.8
+  top_k: 40
+  max_tokens: 48
+  engine: {kind: vllm, dtype: float32, max_model_len: 256}
+
+# The reward model rates how relevant a passage is to a query. It likes copies of the prompt and invented details, so
+# guards and three penalties come with it.
+reward:
+  kind: ensemble
+  members:
+    - reward:
+        kind: classifier
+        model: cross-encoder/ms-marco-MiniLM-L6-v2
+        missing_eos_penalty: 5
+        guards: {max_copied: 0.5, max_repetition: 0.03, min_words: 6, penalty: 2}
+    - {name: sentences, weight: -0.3, reward: {kind: function, function: "rayflow.rewards.length:num_sentences", in_process: true}}
+    - {name: new_words, weight: -0.1, reward: {kind: function, function: "rayflow.rewards.additions:num_new_words", in_process: true}}
+    - {name: new_name, weight: -0.6, reward: {kind: function, function: "rayflow.rewards.additions:has_new_name", in_process: true}}
+
+# Statistical rejection sampling accepts 4 of the 64, which make 2 pairs. `auto` suits any reward scale.
+select: {kind: rejection, beta: auto, num_accepted: 4}
+reference: {source: sampler, precision: float32}
+
+train:
+  loss: {kind: sft_dpo}     # SFT on the better response of each pair, and DPO
+  batch_size: 4             # prompts per optimizer step
+  num_epochs: 2
+  learning_rate: 5.0e-5     # `auto` would search, which takes several trainings
+  precision: float32
+  checkpoint_every_steps: 0
+
+evaluate:
+  temperature: 0    # greedy
+  # A second opinion, which never trains: does the response have the name, the town and both other values?
+  rewards: {facts: {kind: constraints}}
+
+# Workers and their resources. On a cluster, set address, num_workers and num_gpus.
+compute:
+  resident_workers: false    # `true` saves their startup, and needs more memory
+  shard_size: 8
+  sample: {num_workers: 1, num_cpus: 1, in_flight: 6}
+  score: {num_workers: 1, num_cpus: 0.25}
+  transform: {num_cpus: 0.25}
+  train: {num_workers: 1, num_cpus: 1}
