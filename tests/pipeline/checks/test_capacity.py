@@ -235,7 +235,7 @@ def test_linear_attention_without_its_kernels_is_warned_of(
 
 def test_a_disk_that_is_too_small_is_told_of(on_gpus: dict, monkeypatch: pytest.MonkeyPatch) -> None:
     usage = type("Usage", (), {"free": GIB})
-    monkeypatch.setattr(capacity.shutil, "disk_usage", lambda path: usage)
+    monkeypatch.setattr(capacity_table.shutil, "disk_usage", lambda path: usage)
     assert "has 1.0 GiB free, and this run may store 15.0 GiB: free disk space" in dry_run(on_gpus)
 
 
