@@ -235,7 +235,7 @@ def test_linear_attention_without_its_kernels_is_warned_of(
 
 def test_a_disk_that_is_too_small_is_told_of(on_gpus: dict, monkeypatch: pytest.MonkeyPatch) -> None:
     usage = type("Usage", (), {"free": GIB})
-    monkeypatch.setattr(capacity_table.shutil, "disk_usage", lambda path: usage)
+    monkeypatch.setattr("shutil.disk_usage", lambda path: usage)
     assert "has 1.0 GiB free, and this run may store 15.0 GiB: free disk space" in dry_run(on_gpus)
 
 
@@ -288,7 +288,7 @@ def test_a_part_is_not_refused_for_the_training_after_it(
 ) -> None:
     sized(monkeypatch, LLAMA_70B)
     on_gpus["sample"]["engine"] = {"kind": "fake"}
-    on_gpus["compute"] |= {"runner": "local", "address": None, "sample": {}, "reference": {}}
+    on_gpus["compute"] |= {"runner": "local", "address": None, "sample": {}, "reference": {"num_gpus": 2}}
     made = RunConfig.model_validate(on_gpus)
     for dry in (True, False):
         job.run(made, Console(quiet=True), dry_run=dry, until="select")
