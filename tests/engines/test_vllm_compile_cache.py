@@ -1,4 +1,7 @@
-"""A second model of one architecture reuses vLLM's compiled graph, with its own weights."""
+"""A second model of one architecture finds the first one's entry in vLLM's compile cache, and uses its own weights.
+
+vLLM's CPU backend cannot load a traced graph, whatever the model. It traces again, and reuses only the kernels.
+"""
 
 import json
 import os
@@ -30,13 +33,13 @@ asyncio.run(main())
 
 @pytest.mark.slow
 @pytest.mark.engine
-def test_two_models_compile_once(tmp_path):
+def test_two_models_share_one_cache_entry(tmp_path):
     cache, result, entries = tmp_path / "cache", tmp_path / "result.json", []
     for seed in (1, 2):
         build_tiny_model(model := tmp_path / f"model-{seed}", seed)
         env = os.environ | {"VLLM_CACHE_ROOT": str(cache)}
         subprocess.run([sys.executable, "-c", SAMPLE, model, result], env=env, check=True)
-        entries.append({path: path.stat().st_mtime for path in cache.glob("torch_compile_cache/**/rank_*/*")})
+        entries.append(set(cache.glob("torch_compile_cache/**/rank_*/*")))
         tokens, logprob = json.loads(result.read_text())
         plain = AutoModelForCausalLM.from_pretrained(model, dtype=torch.float32)
         loss = plain(torch.tensor([[5, 6, 7, *tokens]]), labels=torch.tensor([[-100] * 3 + tokens])).loss
