@@ -53,6 +53,7 @@ ONLY_IN = {
     "vllm": [
         "engines/vllm.py",
         "rewards/classifier/vllm_scorer.py",
+        "models/vllm/compile_cache.py",
         "models/vllm/cpu_lora.py",
         "models/vllm/executor.py",
         "models/vllm/reload.py",
@@ -95,7 +96,9 @@ LOADED_LATE = (
         )
     ),
     "rayflow.models.attention.",
+    "rayflow.models.fused_operations",
     "rayflow.models.packed_weights",
+    "rayflow.models.vllm.compile_cache",
     "rayflow.models.vllm.cpu_lora",
     "rayflow.models.vllm.executor",
     "rayflow.models.vllm.scheduler",

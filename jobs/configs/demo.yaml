@@ -1,4 +1,4 @@
-# RSO on a laptop: a 135M-parameter model learns to shorten a text without losing a fact.
+# RSO on a laptop: a 135M-parameter model learns to rewrite a text without losing a fact.
 # A reward model trains it, and an independent check evaluates it. For a cluster, change `compute` and the models.
 name: quickstart
 seed: 1
