@@ -241,7 +241,7 @@ class ClassifierReward:
     def score_groups(self, groups: Sequence[tuple[list[Key], Encoded]]) -> dict[Key, float]:
         """The rewards of several prompts' responses."""
         assert self._scorer is not None
-        if isinstance(self._scorer, VllmScorer):
+        if not isinstance(self._scorer, TransformersScorer):
             logits = np.concatenate(
                 [self._scorer.logits(each.input_ids, each.token_type_ids) for _, each in groups]
             )
