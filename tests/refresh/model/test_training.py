@@ -141,7 +141,7 @@ def test_a_refresh_asks_for_the_memory_of_a_training_only_where_it_trains(
     quiet = Console(quiet=True)
     with pytest.raises(ConfigError, match="'train' cannot fit"):
         commands.refresh(nightly.config(*small, "refresh.train=true"), DAYS[1], quiet, dry_run=True)
-    pools = (*pools, "compute.runner=ray", f"compute.nodes=[{gpus % 'H100'}]")
+    pools = (*pools, "compute.runner=ray", "compute.sample.num_gpus=0", f"compute.nodes=[{gpus % 'H100'}]")
     config = nightly.config(*pools, "refresh.train=true")
     said = io.StringIO()
     assert commands.refresh(config, DAYS[1], Console(file=said, width=150), dry_run=True) == 0
