@@ -288,7 +288,7 @@ def test_a_part_is_not_refused_for_the_training_after_it(
 ) -> None:
     sized(monkeypatch, LLAMA_70B)
     on_gpus["sample"]["engine"] = {"kind": "fake"}
-    on_gpus["compute"] |= {"runner": "local", "address": None, "sample": {}, "reference": {"num_gpus": 2}}
+    on_gpus["compute"] |= {"runner": "local", "address": None, "sample": {}, "reference": {"num_gpus": 0}}
     made = RunConfig.model_validate(on_gpus)
     for dry in (True, False):
         job.run(made, Console(quiet=True), dry_run=dry, until="select")
