@@ -47,7 +47,9 @@ def main() -> None:
     os.environ.setdefault("HF_HUB_OFFLINE", "0")
     parser = argparse.ArgumentParser(prog="python -m tests.benchmarks")
     commands = parser.add_subparsers(dest="name", required=True)
-    modules = {name: importlib.import_module(f"tests.benchmarks.{name.replace('-', '_')}") for name in NAMES}
+    # The imports of all benchmarks take 300 MiB, which would count towards the measured peak.
+    names = [name for name in NAMES if name in sys.argv[1:2]] or NAMES
+    modules = {name: importlib.import_module(f"tests.benchmarks.{name.replace('-', '_')}") for name in names}
     for name, module in modules.items():
         module.add_arguments(commands.add_parser(name, help=module.__doc__.strip().splitlines()[0]))
     arguments = parser.parse_args()
