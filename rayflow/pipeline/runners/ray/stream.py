@@ -277,7 +277,7 @@ def _add(
         return data.map_batches(
             run_task,
             batch_size=1,
-            compute=ray.data.TaskPoolStrategy(size=cores),
+            compute=ray.data.TaskPoolStrategy(size=min(cores, with_guests)),
             fn_kwargs=given,
             **resources,
         )
