@@ -24,7 +24,7 @@ LAYERS: tuple[set[str], ...] = (
     {"storage"},
     {"notifications"},
     {"models"},
-    {"demo_model"},
+    {"demo_model", "demo_tickets"},
     {"endpoints"},
     {"engines"},
     {"judges"},
