@@ -260,9 +260,9 @@ def print_large_source(plan: Plan, console: Console) -> None:
 
 def print_warnings(looked: Sequence[Looked], console: Console) -> None:
     """What may have been meant otherwise than it was read."""
-    for each in looked:
-        for told in each.warnings():
-            console.print(told, style="yellow", markup=False, soft_wrap=True)
+    # The splits of one file have the same warnings.
+    for told in dict.fromkeys(told for each in looked for told in each.warnings()):
+        console.print(told, style="yellow", markup=False, soft_wrap=True)
 
 
 def print_data(looked: Sequence[Looked], console: Console) -> None:
