@@ -16,6 +16,7 @@ from rayflow.core.rows import Answered, Reasons, Task
 from rayflow.core.schema import view
 from rayflow.core.seeds import rng
 from rayflow.core.stats import bootstrap_mean
+from rayflow.evaluation.constant import gold_verifier
 from rayflow.evaluation.paired import widened
 from rayflow.evaluation.win_rate import compare
 from rayflow.pipeline.plan import Plan
@@ -123,12 +124,15 @@ def gains_section(plan: Plan, needs: RewardNeeds, pairs: Sequence[Pair]) -> Gain
     tasks = tuple(_gain(config, task, rows, needs.verifier) for task, rows in sorted(by_task.items()) if task)
     if not needs.verifier:
         return GainsSection(None, tasks, reasons)
-    return replace(checked_gains(config, pairs, needs.guards), tasks=tasks, reasons=reasons)
+    reward = plan.method and plan.method.reward
+    return replace(checked_gains(config, pairs, needs.guards, reward), tasks=tasks, reasons=reasons)
 
 
-def checked_gains(config: RunConfig, pairs: Sequence[Pair], guards: Guards | None) -> GainsSection:
+def checked_gains(
+    config: RunConfig, pairs: Sequence[Pair], guards: Guards | None, reward: Any = None
+) -> GainsSection:
     """The total and the example, by rewards that mean right or wrong."""
-    return GainsSection(_gain(config, "", pairs, True), (), {}, *_example(pairs, guards))
+    return GainsSection(_gain(config, "", pairs, True), (), {}, *_example(pairs, guards, reward))
 
 
 def _rows(scores: Artifact) -> Iterator[Any]:
@@ -155,7 +159,7 @@ def _gain(config: RunConfig, task: str, pairs: Sequence[Pair], verifier: bool) -
     return Gain(task, len(pairs), float(old.mean()), float(new.mean()), *gain, win_rate, *verdicts)
 
 
-def _example(pairs: Sequence[Pair], guards: Guards | None) -> tuple[Sample | None, float]:
+def _example(pairs: Sequence[Pair], guards: Guards | None, reward: Any) -> tuple[Sample | None, float]:
     """Among the responses that turned right and are on topic the one of median length, and how common they are."""
     topic = Guards(min_words=None, max_copied=None, topic_column=guards.topic_column if guards else None)
     changed, total = [], 0
@@ -163,8 +167,10 @@ def _example(pairs: Sequence[Pair], guards: Guards | None) -> tuple[Sample | Non
         size = min(len(policy.responses), len(baseline.responses))
         total += size
         turned = is_right(policy.rewards[:size]) & ~is_right(baseline.rewards[:size])
-        faults = topic.faults(policy, policy.responses[:size]) if turned.any() else []
-        changed += [(policy, baseline, int(i)) for i in np.flatnonzero(turned) if not faults[i]]
+        # A response that matches its gold answer is on topic, also if it shares no word with the prompt.
+        if turned.any() and not (reward and gold_verifier(reward, policy)):
+            turned &= [not faults for faults in topic.faults(policy, policy.responses[:size])]
+        changed += [(policy, baseline, int(i)) for i in np.flatnonzero(turned)]
     if not changed:
         return None, 0.0
     # A truncated response would show that the model has learned to stop, not what the prompt asks for.

@@ -49,6 +49,7 @@ from rayflow.training.search import (
     winner,
 )
 
+_NEAR_CEILING = 0.9
 _ADVICE: dict[str, str] = {
     Rule.SEEN: "Give prompts.evaluation other prompts, or set prompts.evaluation_fraction.",
     Rule.FLAT: "Read the responses, and use a reward that tells them apart.",
@@ -377,6 +378,11 @@ def _cause_in_search(section: VerdictSection) -> str:
 
 
 def _cause_of_no_gain(section: VerdictSection, drifts: list[float]) -> str:
+    if (start := section.deciding) and start.is_binary and start.baseline_reward >= _NEAR_CEILING:
+        return (
+            f"The starting model already gets {percent(start.baseline_reward, 0)} right, which leaves little to gain. "
+            "Add harder prompts."
+        )
     search = "" if section.candidates else "train.learning_rate: auto, or "
     if drifts and max(drifts) < NEGLIGIBLE_DRIFT:
         return f"Training hardly changed the model. Try {search}more prompts or epochs."

@@ -33,12 +33,13 @@ class Scripted(FakeEngine):
 
 @pytest.fixture
 def run(tmp_path, tiny_model):
-    def run(reward, trained=RIGHT):
+    def run(reward, trained=RIGHT, **more):
         for part in ("train", "eval"):
             rows = (
                 {
                     "prompt": f"{part} lake {i}",
                     "task": "ab"[i % 2],
+                    "target": "Returns",
                     "instruction_id_list": ["punctuation:no_comma"],
                 }
                 for i in range(4)
@@ -61,7 +62,7 @@ def run(tmp_path, tiny_model):
             "evaluate": {"num_samples": 4, "num_resamples": 100},
             "compute": {"runner": "local"},
         }
-        done = rayflow.run(settings, quiet=True)
+        done = rayflow.run(settings | more, quiet=True)
         return done, " ".join(CliRunner().invoke(app, ["report", str(done.folder)]).output.split())
 
     return run
@@ -89,3 +90,18 @@ def test_collapse_stands_before_the_win(run):
     )
     assert "responses shrank from 12 to 3 words; 100% of responses are off topic" in printed
     assert done.summary["evaluation"]["win_rate"] > 0.8 and "now right and on topic" not in printed
+
+
+def test_a_right_label_needs_no_word_of_its_prompt(run):
+    _, printed = run("exact", trained="Returns", source="targets", train={"loss": "sft"})
+    assert "100% of the responses were wrong and are now right" in printed
+
+
+def all_but_one(prompt, response):
+    return float(response == WRONG or "lake 0" not in prompt)
+
+
+def test_no_gain_near_the_ceiling_is_not_blamed_on_the_reward(run):
+    reward = {"kind": "function", "function": f"{__name__}:all_but_one", "in_process": True}
+    _, printed = run(reward, source="targets", train={"loss": "sft"})
+    assert "The starting model already gets 94% right" in printed and "try-reward" not in printed
