@@ -52,7 +52,7 @@ from rayflow.refresh.table.recipe import (
 from rayflow.refresh.table.rescore import rescored_changes
 from rayflow.refresh.table.stored_samples import fill_samples, stored_rows, with_policies
 from rayflow.report.page import FailureCount, failures_of
-from rayflow.sources.base import UNANSWERED
+from rayflow.sources.base import OTHER_SPLIT, UNANSWERED
 from rayflow.sources.read import DROPPED
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import delete_probes
@@ -451,9 +451,11 @@ def sentence(counts: dict[str, Any]) -> str:
     """What a refresh is about to do, in words."""
     todo = sum(counts["todo"].values())
     why = ", ".join(f"{how_many:,} {reason}" for reason, how_many in counts["todo"].items())
-    dropped = sum(counts["dropped"].values())
+    held_out = counts["dropped"].get(OTHER_SPLIT, 0)
+    dropped = sum(counts["dropped"].values()) - held_out
     parts = [f"{words.count(todo, 'prompt')} to compute" + (f" ({why})" if why else "")]
     parts.append(f"{counts['carried'] + counts['restored']:,} carried over")
+    parts += [f"{held_out:,} in another split"] if held_out else []
     parts += [f"{dropped:,} dropped"] if dropped else []
     parts += [f"{counts['gone']:,} gone"] if counts["gone"] else []
     return "; ".join(parts) + "."
