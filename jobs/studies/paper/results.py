@@ -1,9 +1,10 @@
-"""Writes tables.md, betas.svg and responses.jsonl.gz of the finished study: python -m jobs.studies.paper.results"""
+"""Writes tables.md and betas.svg: python -m jobs.studies.paper.results RESPONSES TEST_PROMPTS"""
 
 from __future__ import annotations
 
 import gzip
 import json
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -12,16 +13,9 @@ import numpy as np
 
 from jobs.studies.webnlg import measures
 from rayflow.config.study import StudyConfig
-from rayflow.core.rows import Responses
 from rayflow.core.stats import t_quantile
-from rayflow.pipeline.plans.stored import open_any
-from rayflow.pipeline.stages.base import read_rows
-from rayflow.pipeline.stages.search import candidates_of
-from rayflow.storage.artifact import each_shard
-from rayflow.storage.files import read_json
 from rayflow.study.configs import load_study
-from rayflow.study.results import result_path
-from rayflow.training.search import rate_text, winner
+from rayflow.training.search import rate_text
 
 COLUMNS = ("ranker's win rate", "chrF++", "names all entities", "invents", "repeats", "words")
 # Each claim: the rows that it says are better, and their rivals.
@@ -79,31 +73,27 @@ class Scores:
         return mean, mean - half, mean + half
 
 
-def collect(config: StudyConfig) -> tuple[Scores, list[dict[str, Any]]]:
-    """The measures, and the responses to store."""
+def measured(text: str, win: float, prompt: dict[str, Any]) -> list[float]:
+    """The COLUMNS of one response."""
+    facts = prompt["triples"], prompt["references"]
+    flags = measures.all_entities(text, *facts), measures.invents(text, *facts), measures.repeats(text)
+    return [
+        100 * win,
+        measures.balanced_chrf(text, facts[1]),
+        *(100 * flag for flag in flags),
+        len(text.split()),
+    ]
+
+
+def scores_of(models: list[dict[str, Any]], prompts: dict[str, Any]) -> Scores:
     values: dict[str, list[Any]] = {}
-    stored = []
-    for name, seed in [("sft", config.seeds[0]), *config.replicates]:
-        path = result_path(config.root, "rso" if name == "sft" else name, seed)
-        wins = read_json(path)["rewards"]["proxy"]["wins"]
-        artifacts = open_any(path.with_name(f"seed-{seed}-evaluation")).artifacts
-        stages = [artifacts["prompts"], artifacts["baseline-sample" if name == "sft" else "policy-sample"]]
-        values.setdefault(name, []).append(own := [])
-        for row in (row for shard in each_shard(stages) for row in read_rows(stages, shard, Responses)):
-            text, win = row.responses[0], 0.5 if name == "sft" else wins[row.prompt_id]
-            facts = row.columns["triples"], row.columns["references"]
-            flags = (
-                measures.all_entities(text, *facts),
-                measures.invents(text, *facts),
-                measures.repeats(text),
-            )
-            chrf = measures.balanced_chrf(text, facts[1])
-            own.append([100 * win, chrf, *(100 * flag for flag in flags), len(text.split())])
-            model = name if name == "sft" else f"{name}-seed-{seed}"
-            stored.append(
-                {"prompt_id": row.columns["prompt_id"], "model": model, "response": text, "win": win}
-            )
-    return Scores({name: np.array(each) for name, each in values.items()}), stored
+    for model in models:
+        own = [
+            measured(text, model["wins"][key], prompts[key])
+            for key, text in sorted(model["responses"].items())
+        ]
+        values.setdefault(model["method"], []).append(own)
+    return Scores({name: np.array(each) for name, each in values.items()})
 
 
 def with_interval(mean: float, low: float, high: float) -> str:
@@ -120,17 +110,18 @@ def table(title: str, headings: list[str], rows: list[list[str]]) -> str:
     return f"## {title}\n\n{''.join(lines)}\n"
 
 
-def tables(config: StudyConfig, scores: Scores) -> str:
+def tables(config: StudyConfig, models: list[dict[str, Any]], scores: Scores) -> str:
     def cells(name: str) -> list[str]:
         win, chrf, *others = (f"{each:.1f}" for each in scores.values[name].mean((0, 1)))
         if name == "sft":
-            return ["SFT", "", win, chrf, *others]
-        runs = (open_any(config.root / "rows" / name / f"seed-{seed}") for seed in config.seeds_of(name))
-        rates = (winner(candidates_of(run.artifacts["train"])).learning_rate for run in runs)
+            return ["SFT", "", "", win, chrf, *others]
+        seeds = [model for model in models if model["method"] == name]
+        rates = (model["learning_rate"] for model in seeds)
         chosen = ", ".join(rate_text(rate) if rate else "none beat SFT" for rate in rates)
         return [
             config.rows[name].title,
             chosen,
+            f"{np.mean([model['kl'] for model in seeds]):.1f}",
             win,
             with_interval(*scores.difference(name, "sft", 1)),
             *others,
@@ -142,7 +133,7 @@ def tables(config: StudyConfig, scores: Scores) -> str:
     return table("Claims", ["claim", *COLUMNS[:2]], claims) + "".join(
         table(
             each.title,
-            ["method", "rate of each seed", *COLUMNS],
+            ["method", "rate of each seed", "KL", *COLUMNS],
             [cells(name) for name in ("sft", *each.rows)],
         )
         for each in config.tables.values()
@@ -177,15 +168,16 @@ def plot(scores: Scores) -> str:
     return "\n".join([f'<svg xmlns="http://www.w3.org/2000/svg" {style}>', *parts, "</svg>\n"])
 
 
-def main() -> None:
+def main(responses: Path, test_prompts: Path) -> None:
     config = load_study(Path(__file__).with_name("study.yaml"), []).config
-    scores, stored = collect(config)
-    text = "".join(json.dumps(row) + "\n" for row in sorted(stored, key=lambda row: row["prompt_id"]))
-    Path("responses.jsonl.gz").write_bytes(gzip.compress(text.encode(), mtime=0))
+    models = [json.loads(line) for line in gzip.decompress(responses.read_bytes()).splitlines()]
+    if missing := set(config.replicates) - {(model["method"], model["seed"]) for model in models}:
+        raise SystemExit(f"{responses} lacks {len(missing)} of the study's trainings. run.sh resumes it.")
+    prompts = {row["prompt_id"]: row for row in map(json.loads, test_prompts.read_bytes().splitlines())}
+    scores = scores_of(models, prompts)
     Path("betas.svg").write_text(plot(scores), encoding="utf-8")
-    rewards = Path("reward-models.md").read_text(encoding="utf-8")
-    Path("tables.md").write_text(f"{tables(config, scores)}## Reward models\n\n{rewards}", encoding="utf-8")
+    Path("tables.md").write_text(tables(config, models, scores), encoding="utf-8")
 
 
 if __name__ == "__main__":
-    main()
+    main(*map(Path, sys.argv[1:]))

@@ -19,4 +19,5 @@ done
 python -m jobs.studies.paper.reward_models runs/pilot/*/ | tee reward-models.md
 
 rayflow study run "$here/study.yaml"
-python -m jobs.studies.paper.results
+python -m jobs.studies.paper.collect
+python -m jobs.studies.paper.results responses.jsonl.gz data/study-test.jsonl
