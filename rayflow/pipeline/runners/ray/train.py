@@ -160,9 +160,11 @@ def _fit(job: TrainJob, compute: TrainCompute, name: str, storage_path: str) -> 
     while True:
         there = machines()
         delete(_hosts_path(job))
+        _placement_group_path(job).unlink(missing_ok=True)
         try:
             return _fit_once(job, compute, num_workers, name, storage_path)
         except ray.train.TrainingFailedError as error:
+            _remove_placement_group(job)
             cause = _cause(error)
             if isinstance(cause, GpuMemoryError) and not cause.smaller and num_workers < compute.num_workers:
                 at_least = num_workers + 1  # too few workers are left, and no setting makes up for that
@@ -241,6 +243,7 @@ def _worker(config: dict[str, Any]) -> None:
     if rank == 0:
         with LogFile(_starts_path(job)) as starts, starts.open("a") as file:
             file.write("start\n")
+        _record_placement_group(job)
     _hosts_path(job).mkdir(parents=True, exist_ok=True)
     (_hosts_path(job) / str(rank)).write_text(ray.get_runtime_context().get_node_id())
     backend, folder = DeepSpeedBackend(), config["checkpoints"]
@@ -282,6 +285,25 @@ def _logs(job: TrainJob) -> Place:
 
 def _starts_path(job: TrainJob) -> Place:
     return _logs(job) / "starts.txt"
+
+
+def _placement_group_path(job: TrainJob) -> Place:
+    return _logs(job) / "placement-group.txt"
+
+
+def _record_placement_group(job: TrainJob) -> None:
+    import ray
+
+    _placement_group_path(job).write_text(ray.get_runtime_context().get_placement_group_id() or "")
+
+
+def _remove_placement_group(job: TrainJob) -> None:
+    """Ray Train leaks it when Ray's memory monitor kills a worker. The next try needs its resources."""
+    import ray
+    from ray.util.placement_group import PlacementGroup, remove_placement_group
+
+    if (path := _placement_group_path(job)).exists() and (group_id := path.read_text()):
+        remove_placement_group(PlacementGroup(ray.PlacementGroupID.from_hex(group_id)))
 
 
 def _hosts_path(job: TrainJob) -> Place:

@@ -354,3 +354,30 @@ def test_room_is_asked_for_as_long_as_workers_are_missing(cluster):
     assert [placement_group_table(place)["state"] for place in missing] == ["PENDING", "PENDING"]
     give_back([*free, *missing])
     assert {placement_group_table(place)["state"] for place in missing} == {"REMOVED"}
+
+
+@pytest.mark.long
+def test_a_placement_group_that_ray_train_leaks_is_removed_before_the_next_try(
+    cluster, tmp_path, monkeypatch
+):
+    import ray
+    from ray.util.scheduling_strategies import PlacementGroupSchedulingStrategy
+
+    own, others = ask_for_places(2, {"CPU": 0.5})
+    states = []
+
+    def fail_once(job, *_):
+        states.append([ray.util.placement_group_table(each)["state"] for each in (own, others)])
+        if len(states) == 1:
+            worker = ray.remote(num_cpus=0.5, scheduling_strategy=PlacementGroupSchedulingStrategy(own))
+            ray.get(worker(ray_train._record_placement_group).remote(job))
+            raise TrainingFailedError("the node is running low on memory")
+
+    assert num_ready([own, others], 60) == 2
+    (tmp_path / "logs").mkdir()
+    monkeypatch.setattr(ray_train, "_fit_once", fail_once)
+    monkeypatch.setattr(ray_train, "_workers_with_room", lambda *_: 2)
+    job = SimpleNamespace(output_dir=tmp_path, memory_limit=None)
+    ray_train._fit(job, COMPUTE, "run", str(tmp_path))
+    give_back([own, others])
+    assert states == [["CREATED", "CREATED"], ["REMOVED", "CREATED"]]
