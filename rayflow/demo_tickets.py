@@ -82,7 +82,7 @@ _FILES = {
     "days/2026-11-17.csv": (100, (*_TEAMS, *["Returns"] * 8)),
     "days/2026-11-18.csv": (0, ()),
     "days/2026-11-19.csv": (100, (*_TEAMS, *["Sales"] * 8)),
-    "days/2026-11-20.csv": (40, tuple(_SENTENCES)),
+    # The 20th has no file, to show a failed night.
     "days/2026-11-21.csv": (0, ()),
     "days/2026-11-22.csv": (0, ()),
 }

@@ -13,6 +13,7 @@ GUIDES = {
         *sorted((ROOT / "cluster").rglob("*.md")),
         *sorted((ROOT / "rayflow").rglob("*.md")),
         *sorted((ROOT / "jobs").glob("*.md")),
+        *sorted((ROOT / "jobs" / "guides").glob("*.md")),
         *sorted((ROOT / "jobs" / "studies").glob("*/README.md")),
         ROOT / "tests" / "README.md",
         ROOT / "tests" / "benchmarks" / "README.md",

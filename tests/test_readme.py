@@ -54,8 +54,9 @@ def test_own_prompts_model_reward_and_loss_run_as_shown(
     prompts = plugins / "prompts.jsonl"
     prompts.write_text(PROMPTS)
     settings = small_settings(plugins, prompts, tiny_model)
-    for name, shown in yaml.safe_load(block("yaml", "mine:title") + block("yaml", "squared_hinge")).items():
-        settings[name] = {**(settings[name] if name != "reward" else {}), **shown}
+    settings["reward"] = yaml.safe_load(block("yaml", "mine:title"))["reward"]
+    for name, shown in yaml.safe_load(block("yaml", "squared_hinge")).items():
+        settings[name] = {**settings[name], **shown}
     # The reward tells responses apart only if they use words of the prompt.
     engine = {"kind": "fake", "words": sorted(set(re.findall("[a-z]+", PROMPTS.lower())))}
     settings["sample"] |= {"engine": engine, "max_tokens": 64}

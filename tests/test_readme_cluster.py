@@ -36,7 +36,7 @@ def test_a_job_is_submitted_with_more_samplers_and_then_scheduled(tiny_model, tm
         "model": tiny_model,
         "prompts": {"train": {"path": "prompts.jsonl"}, "evaluation": {"path": "held.jsonl"}},
         "sample": {"engine": "fake", "num_candidates": 16, "max_tokens": 64},
-        **yaml.safe_load(block("yaml", "mine:title")),
+        "reward": yaml.safe_load(block("yaml", "mine:title"))["reward"],
         "evaluate": {"drift": None},
     }
     settings["compute"]["shard_size"] = 2

@@ -1,0 +1,107 @@
+"""Each guide's own files and commands, in an empty directory, with a tiny model."""
+
+import csv
+import json
+import os
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+
+from rayflow import demo_tickets
+from tests.readme import GUIDES, ROOT
+
+
+def shrink(path, model):
+    """Only a job that still names the guide's model."""
+    settings = yaml.safe_load(path.read_text())
+    if "SmolLM" not in settings.get("model", ""):
+        return
+    settings |= {"model": model, "compute": {"runner": "local"}}
+    settings["evaluate"]["drift"] = {"max_tokens": 2}
+    settings["sample"]["engine"] = {"kind": "transformers", "dtype": "float32"}
+    settings["train"] |= {"learning_rate": 3e-3, "precision": "float32"}
+    if settings.get("source") == "targets":
+        settings["train"]["num_epochs"] = 20  # it starts from random weights
+    else:  # the reward tells responses apart only if they use words of the tickets
+        settings["sample"]["engine"] = {"kind": "fake", "words": ["camera", "laptop", "router", "please"]}
+    path.write_text(yaml.safe_dump(settings))
+
+
+@pytest.fixture
+def follow(tmp_path, monkeypatch, tiny_model):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+
+    def execute(line):
+        if line.startswith("mkdir "):
+            subprocess.run(line, shell=True, check=True)
+            monkeypatch.chdir(line.split()[-1])
+            return
+        for path in Path().glob("*.yaml"):
+            shrink(path, tiny_model)
+        done = subprocess.run(shlex.split(line, comments=True), capture_output=True, text=True, timeout=600)
+        expected = {1} if "# fails" in line else {0, 3} if line.startswith("rayflow refresh") else {0}
+        print(line, done.stdout, done.stderr, sep="\n")
+        assert done.returncode in expected
+
+    def follow(name):
+        # An `sh` block installs rayflow, or never ends.
+        for kind, text in re.findall(
+            r"```(\w+)\n(.*?)```", GUIDES[ROOT / f"jobs/guides/{name}.md"], re.DOTALL
+        ):
+            if kind in ("python", "yaml"):
+                Path(text.split()[1]).write_text(text)
+            for line in text.splitlines() if kind == "bash" else ():
+                execute(line)
+
+    return follow
+
+
+def rows_of(path):
+    with open(path, encoding="utf-8-sig", newline="") as file:
+        return list(csv.DictReader(file))
+
+
+def test_the_tickets_are_those_that_the_guide_shows_and_overwrite_nothing(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    demo_tickets.main()
+    assert (
+        "\n".join(Path("tickets.csv").read_text().splitlines()[:4]) in GUIDES[ROOT / "jobs/guides/table.md"]
+    )
+    messages = [row["Message"] for path in Path().rglob("*.csv") for row in rows_of(path)]
+    assert len(set(messages)) == len(messages) == 490
+    with pytest.raises(SystemExit, match="already exists"):
+        demo_tickets.main()
+
+
+@pytest.mark.long
+def test_from_a_table_to_answers(follow):
+    follow("table")
+    assert json.loads(Path("runs/tickets/summary.json").read_text())["choice"]["verdict"] == "better"
+    answers = rows_of("answers.csv")
+    assert [row["Ticket"] for row in answers] == [row["Ticket"] for row in rows_of("new.csv")]
+    assert {row["response"] for row in answers} >= {"Billing", "Delivery", "Login", "Repairs"}
+    assert all(0 < float(row["response_confidence"]) <= 1 for row in answers)
+
+
+@pytest.mark.long
+def test_from_a_reward_to_a_verdict(follow):
+    follow("reward")
+    summary = json.loads(Path("runs/titles/summary.json").read_text())
+    assert f"| `{summary['choice']['verdict']}` |" in GUIDES[ROOT / "jobs/guides/reward.md"]
+    assert summary["selection"]["num_prompts"] == 32 and len(rows_of("titles.csv")) == 50
+    assert yaml.safe_load(Path("runs/closer/config.yaml").read_text())["train"]["stay_close"] == 1
+
+
+@pytest.mark.slow
+def test_a_week_of_nights(follow):
+    follow("nights")
+    causes = [line.split()[-1] for line in Path("deployed.txt").read_text().splitlines()]
+    assert causes[-3:] == ["gate", "rollback", "hand"]
+    assert "Returns" in {row["response"] for row in rows_of("nightly.csv")}
