@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from string import Formatter, ascii_uppercase
@@ -41,8 +41,10 @@ def fixed_texts(template: str) -> list[str]:
     return [text for text, _ in _parts(template)]
 
 
-def filled(template: str, values: Mapping[str, Any]) -> str:
+def filled(template: str, values: Mapping[str, Any], columns: Collection[str] = ()) -> str:
     """The template with a row's values. Braces in a value stay text.
+
+    The error lists `columns`, those of the file, where `values` has only some of them.
 
     Raises:
         RowError: the row lacks a column.
@@ -51,7 +53,7 @@ def filled(template: str, values: Mapping[str, Any]) -> str:
     for text, name in _parts(template):
         column = None if name is None else _column(name, values)
         if name is not None and column is None:
-            known = ", ".join(map(repr, values))
+            known = ", ".join(map(repr, columns or values))
             raise RowError(
                 MISSING_COLUMN,
                 f"prompt_template has {{{name}}}, and the row has no such column; it has {known}",
@@ -118,7 +120,7 @@ def _unpadded(value: Any) -> Any:
 
 
 def read_templated(
-    row: dict[str, Any], template: str, read: Callable[[dict[str, Any]], Canonical]
+    row: dict[str, Any], template: str, read: Callable[[dict[str, Any]], Canonical], columns: Collection[str]
 ) -> Canonical:
     """`read` of a row whose question is the filled template. No other column is guessed to be part of the question."""
     used = [column for name in template_fields(template) if (column := _column(name, row)) is not None]
@@ -129,7 +131,7 @@ def read_templated(
     is_own_asked = (
         QUESTION in template_fields(template) and _column(QUESTION, row) is None and question is not None
     )
-    text = filled(template, row | {QUESTION: question} if is_own_asked else row)
+    text = filled(template, row | {QUESTION: question} if is_own_asked else row, columns)
     if not is_own_asked and all(is_empty(row[name]) for name in used):
         raise RowError(EMPTY_PROMPT, f"{' and '.join(map(repr, used))} of prompt_template is empty")
     roles = own.columns.read

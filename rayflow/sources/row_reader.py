@@ -174,7 +174,7 @@ class RowReader:
         read = canonical if self._source.reader_version == 1 else read_published
         plain = partial(read, chat=self._source.chat, verdicts=self._verdicts)
         template = self._source.prompt_template
-        found = plain(values) if template is None else read_templated(values, template, plain)
+        found = plain(values) if template is None else read_templated(values, template, plain, row.raw)
         row.restore(found.columns)
         if "target" in self._named.paths:
             found.values["target"] = self._target(row.raw).strip() or None

@@ -78,6 +78,10 @@ def test_without_a_template_the_columns_are_offered(tiny_model):
         (("--answer", "Team"), "no column 'Team'; it has Ticket ID, Customer Note, Category"),
         (("--template", "{Category}?", "--answer", "Category"), "would contain its answer"),
         (("--template", "{Subject}"), "has {Subject}, and the row has no such column"),
+        (
+            ("--template", "{Subject}", "--answer", "Category"),
+            "it has 'Ticket ID', 'Customer Note', 'Category'",
+        ),
     ],
 )
 def test_a_mistake_writes_nothing(options, said):
