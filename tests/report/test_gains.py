@@ -39,7 +39,7 @@ def run(tmp_path, tiny_model):
                 {
                     "prompt": f"{part} lake {i}",
                     "task": "ab"[i % 2],
-                    "target": "Returns",
+                    **({"target": "Returns"} if more.get("source") == "targets" else {}),
                     "instruction_id_list": ["punctuation:no_comma"],
                 }
                 for i in range(4)
