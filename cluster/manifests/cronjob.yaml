@@ -240,6 +240,7 @@ data:
                 effect: NoSchedule
           resources:
             sampler: '8'
+          idleTimeoutSeconds: 60
         - groupName: reward
           replicas: 0
           minReplicas: 0
@@ -318,6 +319,7 @@ data:
                 effect: NoSchedule
           resources:
             reward: '4'
+          idleTimeoutSeconds: 60
         - groupName: trainer
           replicas: 0
           minReplicas: 0

@@ -72,6 +72,7 @@ available_node_types:
         Ebs:
           VolumeSize: 500
           VolumeType: gp3
+    idle_timeout_s: 60
   reward:
     min_workers: 0
     max_workers: 1
@@ -87,6 +88,7 @@ available_node_types:
         Ebs:
           VolumeSize: 500
           VolumeType: gp3
+    idle_timeout_s: 60
   trainer:
     min_workers: 0
     max_workers: 1

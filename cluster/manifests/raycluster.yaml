@@ -184,6 +184,7 @@ spec:
           effect: NoSchedule
     resources:
       sampler: '8'
+    idleTimeoutSeconds: 60
   - groupName: reward
     replicas: 0
     minReplicas: 0
@@ -262,6 +263,7 @@ spec:
           effect: NoSchedule
     resources:
       reward: '4'
+    idleTimeoutSeconds: 60
   - groupName: trainer
     replicas: 0
     minReplicas: 0

@@ -230,6 +230,7 @@ spec:
               effect: NoSchedule
         resources:
           sampler: '8'
+        idleTimeoutSeconds: 60
       - groupName: reward
         replicas: 0
         minReplicas: 0
@@ -308,6 +309,7 @@ spec:
               effect: NoSchedule
         resources:
           reward: '4'
+        idleTimeoutSeconds: 60
       - groupName: trainer
         replicas: 0
         minReplicas: 0

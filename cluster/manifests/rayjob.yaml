@@ -227,6 +227,7 @@ spec:
             effect: NoSchedule
       resources:
         sampler: '8'
+      idleTimeoutSeconds: 60
     - groupName: reward
       replicas: 0
       minReplicas: 0
@@ -305,6 +306,7 @@ spec:
             effect: NoSchedule
       resources:
         reward: '4'
+      idleTimeoutSeconds: 60
     - groupName: trainer
       replicas: 0
       minReplicas: 0

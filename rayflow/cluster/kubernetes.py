@@ -28,6 +28,7 @@ from rayflow.cluster.job_log import LOG_DIR, log_dir
 from rayflow.cluster.job_server import NAME, ROOT
 from rayflow.cluster.job_volume import config_map_content, config_map_name, job_location, with_job_volume
 from rayflow.cluster.sizing import (
+    GROUP_IDLE_SECONDS,
     IDLE_SECONDS,
     RAY_VERSION,
     SHARED,
@@ -224,7 +225,13 @@ def cluster_spec(options: ClusterOptions, has_job_files: bool = False) -> dict[s
         _workers(options, group, finished(worker_pod(options, group), group.name))
         for group in groups(options)
     ]
-    return patched(options, {"spec": spec}, "RayCluster")["spec"]
+    spec = patched(options, {"spec": spec}, "RayCluster")["spec"]
+    # A group's own timeout would override one that a patch has set for the whole cluster.
+    if spec.get("autoscalerOptions", {}).get("idleTimeoutSeconds") == IDLE_SECONDS:
+        for workers in spec.get("workerGroupSpecs", ()):
+            if seconds := GROUP_IDLE_SECONDS.get(workers["groupName"]):
+                workers.setdefault("idleTimeoutSeconds", seconds)
+    return spec
 
 
 def _autoscaling(options: ClusterOptions) -> dict[str, Any]:

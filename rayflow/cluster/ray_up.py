@@ -8,7 +8,15 @@ from typing import Any
 from rayflow.cluster.customize import Manifest, patched
 from rayflow.cluster.kubernetes import CACHES, USER, bucket_variables
 from rayflow.cluster.platform_options import size_in_gib
-from rayflow.cluster.sizing import IDLE_SECONDS, SHARED, ClusterOptions, Group, find_gpu, groups
+from rayflow.cluster.sizing import (
+    GROUP_IDLE_SECONDS,
+    IDLE_SECONDS,
+    SHARED,
+    ClusterOptions,
+    Group,
+    find_gpu,
+    groups,
+)
 from rayflow.errors import ConfigError
 
 DEFAULT_GPU = "H100"
@@ -67,7 +75,13 @@ def ray_up(options: ClusterOptions) -> Manifest:
         ],
         "worker_start_ray_commands": ["ray stop", f"{start} --address=$RAY_HEAD_IP:6379"],
     }
-    return patched(options, made, "RayUp")
+    config = patched(options, made, "RayUp")
+    # A node type's own timeout would override one that a patch has set for the whole cluster.
+    if config.get("idle_timeout_minutes") == IDLE_SECONDS // 60:
+        for name, node_type in config["available_node_types"].items():
+            if seconds := GROUP_IDLE_SECONDS.get(name):
+                node_type.setdefault("idle_timeout_s", seconds)
+    return config
 
 
 def _profile(profile: str | None) -> dict[str, Any]:

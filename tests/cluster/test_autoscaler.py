@@ -7,12 +7,11 @@ import sys
 import pytest
 import yaml
 
-from rayflow.cluster.sizing import ClusterOptions, compute_settings, groups
+from rayflow.cluster.sizing import GROUP_IDLE_SECONDS, ClusterOptions, compute_settings, groups
 from tests.cluster.head import ray_head
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]
 
-IDLE_SECONDS = 20
 DRIVER = """
 import json, time
 import rayflow
@@ -47,6 +46,7 @@ def test_each_group_starts_once_for_its_stage_and_is_released_after_it(tiny_mode
             "node_config": {},
             "min_workers": 0,
             "max_workers": group.count,
+            **({"idle_timeout_s": 20} if group.name in GROUP_IDLE_SECONDS else {}),
         }
         for group in groups(options)
     }
@@ -73,19 +73,24 @@ def test_each_group_starts_once_for_its_stage_and_is_released_after_it(tiny_mode
         "evaluate": {"drift": {"max_tokens": 4}},
     }
     (tmp_path / "run.yaml").write_text(yaml.safe_dump(settings))
-    autoscaling = {"available_node_types": node_types, "idle_timeout_minutes": IDLE_SECONDS / 60}
+    autoscaling = {"available_node_types": node_types, "idle_timeout_minutes": 0.5}
     with ray_head(token=None, num_cpus=options.head_cpus, metrics_ms=60_000, autoscaling=autoscaling) as head:
         env = head.env | {"RAY_ADDRESS": head.address}
         subprocess.run([sys.executable, "-c", DRIVER], cwd=tmp_path, env=env, check=True, timeout=1500)
 
     nodes = [each for each in json.loads((tmp_path / "nodes.json").read_text()) if each[0] in node_types]
-    print(*(f"{name}: {end - start:.0f} s" for name, start, end in nodes), sep="\n")
     assert sorted(name for name, _, _ in nodes) == ["reward", "sampler", "trainer"]
     started, ended = ({each[0]: each[column] for each in nodes} for column in (1, 2))
 
     def written(pattern):
         return max(path.stat().st_mtime for path in (tmp_path / "search").glob(pattern))
 
+    for name, last in {"sampler": "*-sample*", "reward": "*-score*", "trainer": "*-train/**"}.items():
+        early = [path.stat().st_mtime for path in (tmp_path / "search").glob(f"{last}/*")]
+        idle = ended[name] - max(each for each in early if each < ended[name])
+        print(
+            f"{name}: up for {ended[name] - started[name]:.0f} s, {idle:.0f} s of them after its last output"
+        )
     assert max(started["sampler"], started["reward"]) < written("??-score/shards/*") < started["trainer"]
     assert 0 < ended["reward"] < written("*-train/search/*/trained.json")
     assert 0 < ended["sampler"] < written("*-train/search/*/trained.json")

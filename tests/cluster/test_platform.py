@@ -155,6 +155,20 @@ def test_a_patch_for_a_kind_reaches_it_wherever_it_is_nested() -> None:
     assert "--env 'A=x y'" in files["ray-up"]["docker"]["run_options"]
 
 
+@pytest.mark.parametrize(("minutes", "expected"), [(None, [60, 60, 300]), (30, [1800] * 3)])
+def test_only_trainers_idle_for_long_unless_a_patch_sets_the_timeout(minutes, expected):
+    patches = (
+        "patches=[{target: {kind: RayCluster}, patch: {spec: {autoscalerOptions: {idleTimeoutSeconds: 1800}}}},"
+        "{target: {kind: RayUp}, patch: {idle_timeout_minutes: 30}}]"
+    )
+    files = rendered(options("gpus_reward=4", *([patches] if minutes else [])))
+    spec, up = files["rayjob"]["spec"]["rayClusterSpec"], files["ray-up"]
+    default = spec["autoscalerOptions"]["idleTimeoutSeconds"]
+    assert [group.get("idleTimeoutSeconds", default) for group in spec["workerGroupSpecs"]] == expected
+    _, *node_types = up["available_node_types"].values()
+    assert [each.get("idle_timeout_s", 60 * up["idle_timeout_minutes"]) for each in node_types] == expected
+
+
 def test_patches_merge_by_name_delete_and_replace() -> None:
     base = {"a": 1, "b": {"c": 2}, "env": [{"name": "X", "value": "1"}, {"name": "Y"}], "tolerations": [1]}
     env = [{"name": "X", "value": "2"}, {"name": "Y", "$patch": "delete"}, {"name": "Z"}]

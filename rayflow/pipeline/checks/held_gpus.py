@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from rayflow.cluster.sizing import IDLE_SECONDS
+from rayflow.cluster.sizing import GROUP_IDLE_SECONDS, IDLE_SECONDS
 from rayflow.pipeline.guests import guests_of
 from rayflow.pipeline.placement import hosts
 from rayflow.pipeline.plan import Plan
@@ -40,7 +40,7 @@ def held_gpu_hours(plan: Plan, clock_hours: Mapping[str, float], num_steps: int)
         for turn in turns:
             begin, now = now, now + turn.hours
             if group.name in turn.groups or compute.resident_workers is True:
-                until = now + IDLE_SECONDS / 3600
+                until = now + GROUP_IDLE_SECONDS.get(group.name, IDLE_SECONDS) / 3600
                 held += group.count * group.num_gpus * (until - max(begin, released))
                 released = until
     return held
