@@ -73,7 +73,7 @@ def test_each_group_starts_once_for_its_stage_and_is_released_after_it(tiny_mode
         "evaluate": {"drift": {"max_tokens": 4}},
     }
     (tmp_path / "run.yaml").write_text(yaml.safe_dump(settings))
-    autoscaling = {"available_node_types": node_types, "idle_timeout_minutes": 0.5}
+    autoscaling = {"available_node_types": node_types, "idle_timeout_minutes": 1}
     with ray_head(token=None, num_cpus=options.head_cpus, metrics_ms=60_000, autoscaling=autoscaling) as head:
         env = head.env | {"RAY_ADDRESS": head.address}
         subprocess.run([sys.executable, "-c", DRIVER], cwd=tmp_path, env=env, check=True, timeout=1500)

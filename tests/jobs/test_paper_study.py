@@ -1,5 +1,7 @@
 """The RSO paper's experiment: its methods are compared fairly, and its intervals cover the truth."""
 
+import gzip
+import json
 from collections import Counter
 from xml.etree import ElementTree
 
@@ -31,6 +33,15 @@ def simulated(study, rng, rso_gain):
 def test_only_the_central_claim_has_three_seeds(study):
     seeds = Counter(name for name, _ in study.config.replicates)
     assert seeds == dict.fromkeys(study.config.rows, 1) | {"rso": 3, "plain": 3, "top-k": 3}
+
+
+def test_every_training_answered_the_same_test_prompts(study):
+    sft, *models = map(json.loads, gzip.decompress((STUDY / "responses.jsonl.gz").read_bytes()).splitlines())
+    assert [(model["method"], model["seed"]) for model in models] == list(study.config.replicates)
+    assert len(sft["responses"]) == 384
+    for model in models:
+        assert model["responses"].keys() == model["wins"].keys() == sft["responses"].keys()
+        assert (model["responses"] == sft["responses"]) == (model["learning_rate"] is None)
 
 
 def test_every_method_has_the_same_trials_and_validation_prompts(study):

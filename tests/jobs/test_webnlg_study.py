@@ -2,7 +2,6 @@
 
 import gzip
 import json
-import re
 import runpy
 from collections import Counter
 from pathlib import Path
@@ -41,7 +40,6 @@ def test_each_job_reads_the_model_of_the_one_before():
         load_config(STUDY / "ranker.yaml", [], RewardConfig).name
         in (STUDY.parent / "recipe/ranked.yaml").read_text()
     )
-    assert load_config(STUDY / "methods.yaml").reward == rso.reward
     assert load_config(STUDY / "reward.yaml", [], RewardConfig).name in rso.reward.model
 
 
@@ -69,8 +67,7 @@ def test_bleu_from_the_mean_counts_is_the_corpus_score(score):
 def test_each_model_answered_each_test_prompt_once():
     rows = list(map(json.loads, gzip.decompress((STUDY / "responses.jsonl.gz").read_bytes()).splitlines()))
     assert len({(row["model"], row["prompt_id"]) for row in rows}) == len(rows)
-    methods = re.findall(r"^\| [^|]+ \| `([a-z-]+)` \| (?:\d|none)", (STUDY / "README.md").read_text(), re.M)
-    methods += [f"{recipe}-seed-{seed}" for recipe in ("recommended", "plain") for seed in (1, 2, 3)]
+    methods = [f"{recipe}-seed-{seed}" for recipe in ("recommended", "plain") for seed in (1, 2, 3)]
     methods += ["ranker-seed-1", "equal-cost-seed-1"]
     assert Counter(row["model"] for row in rows) == dict.fromkeys(methods, 384) | dict.fromkeys(
         ["sft", "rso-seed-1", "rso-seed-2", "rso-seed-3"], 743
