@@ -21,6 +21,8 @@ from tests.rotation import Rotation
 settings.register_profile("rayflow", deadline=None)  # a busy machine is slow, not wrong
 settings.load_profile("rayflow")
 os.environ.setdefault("HF_HUB_OFFLINE", "1")  # no test may reach the network
+# readline exports a width to the workers of pytest-xdist. rich would fix it at import, and ignore a test's own.
+os.environ.pop("COLUMNS", None)
 _CACHE = Path.home() / ".cache"
 # These two would follow XDG_CACHE_HOME, and are worth keeping: vLLM looks into a model's class for a quarter minute.
 os.environ.setdefault("HF_HOME", str(_CACHE / "huggingface"))
