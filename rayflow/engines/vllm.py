@@ -458,6 +458,10 @@ class VllmEngine:
         """End the engine's processes; safe to call twice."""
         engine, self._engine = self._engine, None
         if engine is not None:
+            # vLLM cancels this task last. In another thread, it would first log the shutdown as a dead engine.
+            handler = getattr(engine, "output_handler", None)
+            if handler is not None and not handler.get_loop().is_closed():
+                handler.get_loop().call_soon_threadsafe(handler.cancel)
             engine.shutdown()
             gc.unfreeze()
         if self._adapter_copy is not None:

@@ -52,6 +52,7 @@ class Reward(Protocol):
     """What every reward offers. Built on the driver without heavy imports; loaded on its worker in `setup`.
 
     It may declare more: see `RewardNeeds`. An optional `close()` ends what would outlive it, such as another process.
+    A worker that is killed does not call it, and Ray Data does not wait for it.
     """
 
     Config: type[KindOptions]

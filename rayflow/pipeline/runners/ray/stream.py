@@ -77,6 +77,7 @@ class ShardActor:
     def __init__(
         self, worker: ShardWorker, restarts: Restarts, folder: str, alone: bool, channel: str
     ) -> None:
+        self._loaded = False
         unseal()  # a bucket's credentials may be among the secrets
         # Two machines may have a process of this number. In a bucket one's log would replace the other's.
         host = f"{socket.gethostname()}-" if isinstance(restarts.logs, Bucket) else ""
@@ -106,6 +107,7 @@ class ShardActor:
                 raise
             self._refused = error
         else:
+            self._loaded = True
             forget_failed_starts(channel, worker.stage.name)
             self._ends = contextlib.ExitStack()  # until the process ends
             self._ends.enter_context(heartbeats(channel, interval_for(worker.stage.pool.most_workers)))
@@ -133,6 +135,11 @@ class ShardActor:
             self._log.send()
             raise
         return batch
+
+    def __del__(self) -> None:
+        """Ray Data's only hook for the end of an actor. A killed actor does not reach it."""
+        if self._loaded:
+            self._worker.stage.close()
 
 
 def failed_starts_allowed(pool: PoolOptions, max_restarts: int) -> int:

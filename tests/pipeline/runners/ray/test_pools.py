@@ -58,6 +58,9 @@ class Notes:
     def setup(self) -> None:
         """Nothing to load."""
 
+    def close(self) -> None:
+        """Nothing to free."""
+
     def owner(self, index: int) -> tuple[Notes, int]:
         return self, index
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from rayflow.config import RunConfig
@@ -19,6 +20,7 @@ from rayflow.pipeline.runners.ray.restarts import Restarts
 from rayflow.pipeline.runners.ray.runner import RayRunner
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.rewards.base import PointwiseOptions
 from tests.pipeline.conftest import NUM_PROMPTS, cheerful, config, prompt_file, settings  # noqa: F401
 from tests.pipeline.helpers import run_data, tables
 from tests.pipeline.test_guests import before_training, evaluated, go  # noqa: F401
@@ -38,6 +40,37 @@ def test_the_ray_runner_stores_what_the_local_runner_stores(config: RunConfig) -
     assert tables(plan) == tables(local)
     assert "pair" in text
     assert list((other.root / "logs").glob("sample-*.log"))
+
+
+class ClosingReward:
+    models = ()
+
+    class Config(PointwiseOptions):
+        marker: str
+
+    def __init__(self, options):
+        self.options = options
+
+    def setup(self):
+        pass
+
+    def score(self, prompt, responses):
+        return np.array([len(text) for text in responses], float)
+
+    def close(self):
+        Path(f"{self.options.marker}-{os.getpid()}").touch()
+
+
+@pytest.mark.long
+def test_an_actor_closes_its_reward(settings, tmp_path):  # noqa: F811
+    reward = {"kind": f"{__name__}:ClosingReward", "marker": str(tmp_path / "score")}
+    job = RunConfig.model_validate({**settings, "reward": reward})
+    run_data(job, runner=ray_runner(job))
+    (log,) = job.root.glob("logs/score-*.log")
+    marker, deadline = tmp_path / log.stem, time.monotonic() + 60
+    while not marker.exists() and time.monotonic() < deadline:  # Ray Data does not wait for its actors to end
+        time.sleep(0.1)
+    assert marker.exists()
 
 
 @pytest.mark.long
