@@ -28,6 +28,10 @@ while sum(node["Alive"] for node in ray.nodes()) > 1 and time.monotonic() < dead
 nodes = ray._raylet.GcsClient(address).get_all_node_info().values()
 spans = [(node.node_type_name, node.start_time_ms / 1e3, node.end_time_ms / 1e3) for node in nodes]
 json.dump(spans, open("nodes.json", "w"))
+names = {node.node_id.hex(): node.node_type_name for node in nodes}
+actors = ray._private.state.actors().values()
+places = [(each["ActorClassName"], names.get(each["Address"]["NodeID"])) for each in actors]
+json.dump(places, open("actors.json", "w"))
 """
 
 
@@ -77,6 +81,11 @@ def test_each_group_starts_once_for_its_stage_and_is_released_after_it(tiny_mode
     with ray_head(token=None, num_cpus=options.head_cpus, metrics_ms=60_000, autoscaling=autoscaling) as head:
         env = head.env | {"RAY_ADDRESS": head.address}
         subprocess.run([sys.executable, "-c", DRIVER], cwd=tmp_path, env=env, check=True, timeout=1500)
+
+    actors = json.loads((tmp_path / "actors.json").read_text())
+    on_workers = {name for name, group in actors if group in node_types}
+    assert {name for name in on_workers if "ShardActor" not in name} == {"RayTrainWorker"}, actors
+    assert "PreemptionWatcher" not in dict(actors), "it is on the head only by chance"
 
     nodes = [each for each in json.loads((tmp_path / "nodes.json").read_text()) if each[0] in node_types]
     assert sorted(name for name, _, _ in nodes) == ["reward", "sampler", "trainer"]
