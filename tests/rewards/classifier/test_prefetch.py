@@ -40,6 +40,8 @@ def scores(model, rows, compared=False, **settings):
     stage = ScoreStage(name="score", inputs=(), reward_options=options, pool=PoolOptions(), compared=compared)
     stage.setup()
     classifier, passes, threads = stage._reward.members[0], [], set()
+    # On some CPUs, float32 rounds differently for each batch shape. The head always computes in float32.
+    classifier._scorer.model.base_model.double()
     classifier._scorer.model.get_input_embeddings().register_forward_hook(lambda *_: passes.append(1))
     tokenize = classifier.tokenize
     classifier.tokenize = lambda *given: threads.add(threading.current_thread()) or tokenize(*given)
