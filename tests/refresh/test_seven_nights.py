@@ -69,7 +69,7 @@ def configure(nightly: Nightly, model: str) -> None:
         "model": model,
         "prompts": {
             "train": {"path": f"{folder}/{{date}}.jsonl", "chat": False},
-            "evaluation": write_prompts(folder / "held-out.jsonl", range(9000, 9032)),
+            "evaluation": write_prompts(folder / "held-out.jsonl", range(9000, 9096)),
         },
         "sample": {
             "engine": {"kind": "transformers", "dtype": "float32"},
@@ -77,12 +77,15 @@ def configure(nightly: Nightly, model: str) -> None:
             "max_tokens": 10,
         },
         "reward": {"kind": "rule", "function": f"{__name__}:wordlike", "in_process": True},
-        "select": {"kind": "first_k", "num_accepted": 8},
+        # Three significant gains must fit into one limit on drift, whatever the CPU's rounding.
+        # All pairs give a gradient with little noise, so a low rate is enough.
+        "select": {"kind": "first_k", "num_accepted": 16},
+        "pair": {"kind": "all_pairs"},
         "reference": {"precision": "float32"},
         "train": {
             "loss": {"kind": "sigmoid_norm", "gamma": 0.1},
             "batch_size": 8,
-            "learning_rate": 3e-3,
+            "learning_rate": 7e-4,
             "precision": "float32",
             "checkpoint_every_steps": 4,
         },
@@ -165,6 +168,17 @@ def test_seven_nights(
     assert entries[6].model.standing.win_rate > entries[6].model.baseline_standing.win_rate > 0.5
     page = Path(entries[6].model.report).read_text()
     assert "model in service" in page and "SFT model" not in page and "not available yet" not in page
+
+
+@pytest.mark.long
+def test_an_update_beyond_the_limit_on_drift_is_scaled_down_and_promoted(nightly, tiny_model):
+    configure(nightly, tiny_model)
+    write_prompts(nightly.folder / f"{DAYS[0]}.jsonl", range(PROMPTS_A_DAY))
+    run_night(nightly.config("train.learning_rate=4e-3", "notify=null"), DAYS[0], Console(quiet=True))
+
+    (entry,) = history.entries(nightly.root)
+    assert entry.status == "promoted"
+    assert entry.model.drift <= entry.model.max_drift < entry.model.training.drift
 
 
 def die_at_a_checkpoint(event: str, arguments: tuple) -> None:
