@@ -55,6 +55,7 @@ ONLY_IN = {
         "rewards/classifier/vllm_scorer.py",
         "models/vllm/compile_cache.py",
         "models/vllm/cpu_lora.py",
+        "models/vllm/cpu_worker.py",
         "models/vllm/executor.py",
         "models/vllm/reload.py",
         "models/vllm/scheduler.py",
@@ -100,6 +101,7 @@ LOADED_LATE = (
     "rayflow.models.packed_weights",
     "rayflow.models.vllm.compile_cache",
     "rayflow.models.vllm.cpu_lora",
+    "rayflow.models.vllm.cpu_worker",
     "rayflow.models.vllm.executor",
     "rayflow.models.vllm.scheduler",
 )

@@ -31,6 +31,7 @@ from rayflow.models.vllm.adapter_check import INSPECTION, WORKER_EXTENSION, chec
 from rayflow.models.vllm.lora import adapter_arguments
 from rayflow.models.vllm.served_adapter import served_adapter
 from rayflow.models.vllm.settings import (
+    CPU_WORKER,
     StartLog,
     cpu_arguments,
     prepare_environment,
@@ -148,8 +149,9 @@ class VllmEngine:
         self._lora_arguments = adapter_arguments(model)
         arguments = self._lora_arguments | self._arguments(path, self._is_cpu)
         self._use_adapter(model)
-        if self._lora_arguments and self._is_cpu:
-            arguments.setdefault("worker_cls", "rayflow.models.vllm.cpu_lora.LoraWorker")
+        if self._is_cpu:
+            lora_worker = "rayflow.models.vllm.cpu_lora.LoraWorker"
+            arguments.setdefault("worker_cls", lora_worker if self._lora_arguments else CPU_WORKER)
         if self._is_resident and self._is_cpu:
             arguments.setdefault("worker_extension_cls", reload.WORKER_EXTENSION)
         elif self._is_resident and not self._lora_arguments:

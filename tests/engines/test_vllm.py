@@ -53,6 +53,10 @@ async def sample(engine: VllmEngine, prompt: int = 0, seed: int = 4096, **change
 class TestEngine:
     pytestmark = engine_test
 
+    @pytest.mark.long
+    async def test_the_cpu_worker_is_the_one_that_warms_up_mkl(self, engine):
+        assert engine._engine.vllm_config.parallel_config.worker_cls.endswith(".ReproducibleWorker")
+
     async def test_log_probabilities_are_untempered_sums_over_the_response(
         self, engine: VllmEngine, forward_logprobs: ForwardLogprobs
     ) -> None:

@@ -13,10 +13,11 @@ import torch
 from torch.nn.functional import linear
 from vllm.lora.punica_wrapper.punica_cpu import PunicaWrapperCPU
 from vllm.platforms import current_platform
-from vllm.v1.worker.cpu_worker import CPUWorker
+
+from rayflow.models.vllm.cpu_worker import ReproducibleWorker
 
 
-class LoraWorker(CPUWorker):
+class LoraWorker(ReproducibleWorker):
     """For `worker_cls`. With room for several adapters it keeps vLLM's kernels."""
 
     def load_model(self, *args: Any, **kwargs: Any) -> None:

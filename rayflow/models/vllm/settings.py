@@ -23,6 +23,7 @@ _ENVIRONMENT = {
     "VLLM_USE_FLASHINFER_SAMPLER": "0",
 }
 _EXCEPTION = re.compile(r"^(?:.*?\] )?((?:\w+\.)*\w*(?:Error|Exception): .+)$", re.MULTILINE)
+CPU_WORKER = "rayflow.models.vllm.cpu_worker.ReproducibleWorker"
 _CPU_KV_CACHE_GIB = 2.0
 _CPU_BLOCK_SIZE = 32
 

@@ -15,6 +15,7 @@ import numpy as np
 
 from rayflow.errors import EngineDeadError, MissingPackageError, ModelError, RewardError, StageError
 from rayflow.models.vllm.settings import (
+    CPU_WORKER,
     StartLog,
     cpu_arguments,
     prepare_environment,
@@ -93,7 +94,7 @@ class VllmScorer:
         longest = None if max_length >= _UNLIMITED else max_length
         if current_platform.is_cpu():
             use_all_cores()
-            arguments = {"enforce_eager": True, **cpu_arguments(None)}
+            arguments = {"enforce_eager": True, "worker_cls": CPU_WORKER, **cpu_arguments(None)}
         elif own_length and is_decoder:
             longest = -1  # as long as fits
         log = StartLog()
