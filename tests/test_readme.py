@@ -158,6 +158,18 @@ def test_commands_name_files_and_options_that_exist() -> None:
     assert not broken, "\n".join(broken)
 
 
+def test_every_row_of_a_table_has_the_columns_of_its_header() -> None:
+    """Markdown drops a surplus cell silently, and shows the other figures under the wrong headings."""
+    ragged = [
+        f"{guide.relative_to(ROOT)}: {row}"
+        for guide, text in GUIDES.items()
+        for header, *rows in map(str.splitlines, re.findall(r"(?:^\|.*\n)+", text, re.MULTILINE))
+        for row in rows
+        if row.replace("\\|", "").count("|") != header.replace("\\|", "").count("|")
+    ]
+    assert not ragged, "\n".join(ragged)
+
+
 def headings(page: Path) -> set[str]:
     """The anchors that GitHub gives a page's headings."""
     found = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
