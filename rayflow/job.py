@@ -64,6 +64,7 @@ def run(
     until: str | None = None,
     retry_failed: bool = False,
     listing: type[StageListing] = StageListing,
+    is_gated: bool = False,
 ) -> None:
     """Run a plan and write its report, for every round.
 
@@ -75,12 +76,15 @@ def run(
         only, until: the one part to run, or the last one (see `plan`); the whole run if neither is given.
         retry_failed: try the failed rows again.
         listing: how the stages of a run with one round are named on the console.
+        is_gated: a refresh's gate decides whether the model is served, so the run prints no command that uses it.
 
     Raises:
         RayflowError: see the stages.
     """
     with announced_job(config, console, dry_run) as announcement:
-        announcement.describe = _run(config, console, force, dry_run, only, until, retry_failed, listing)
+        announcement.describe = _run(
+            config, console, force, dry_run, only, until, retry_failed, listing, is_gated
+        )
 
 
 def _run(
@@ -92,6 +96,7 @@ def _run(
     until: str | None,
     retry_failed: bool,
     listing: type[StageListing],
+    is_gated: bool,
 ) -> Description | None:
     if not dry_run:
         ask_cluster(config.compute)
@@ -108,7 +113,15 @@ def _run(
         steps = [[stage for stage in step if wanted is None or stage.name in wanted] for step in first.steps]
         with runners(config, steps, console, dry_run) as runner:
             return _run_once(
-                first, console, force, dry_run, wanted, retry_failed, runner=runner, listing=listing
+                first,
+                console,
+                force,
+                dry_run,
+                wanted,
+                retry_failed,
+                runner=runner,
+                listing=listing,
+                is_gated=is_gated,
             )
     if only or until:
         raise ConfigError(
@@ -209,6 +222,7 @@ def _run_once(
     shared: Collection[str] = (),
     runner: MakeRunner = make_runner,
     listing: type[StageListing] = StageListing,
+    is_gated: bool = False,
 ) -> Description | None:
     if dry_run:
         code = check_code(plan, force, only)
@@ -228,7 +242,7 @@ def _run_once(
     tracking = Tracking(plan, console)
     pipeline = Pipeline(plan, runner(plan.config), console, tracking.step, listing=listing)
     pipeline.run(force, only, retry_failed, shared)
-    page, lead = _report(plan, console)
+    page, lead = _report(plan, console, is_gated)
     tracking.finish()
     return completed(page, lead, plan.config.root.glob(_MANIFESTS), plan.config.root / SUMMARY)
 
@@ -248,12 +262,12 @@ def write_report(folder: Place, console: Console) -> None:
     _report(plan, console)
 
 
-def _report(plan: Plan, console: Console) -> tuple[Place, str]:
+def _report(plan: Plan, console: Console, is_gated: bool = False) -> tuple[Place, str]:
     path, lead = kind_of(plan.config).report(plan)
     console.print(f"\n{verbatim(lead)}")
     if isinstance(plan.config, RunConfig) and (model := trained_model(plan)) is not None:
         console.print(f"[bold]Model:[/] {verbatim(model)}", soft_wrap=True)
-        if stored_choice(plan.config.root)["verdict"] != Outcome.WORSE:
+        if not is_gated and stored_choice(plan.config.root)["verdict"] != Outcome.WORSE:
             if command := serve_command(model, plan.config.policy_engine):
                 console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
             command = (

@@ -114,7 +114,7 @@ def test_every_start_is_covered():
 
 @pytest.mark.long
 @pytest.mark.parametrize("start", STARTS)
-def test_a_start_goes_through_two_nights(start, project, tiny_model, tmp_path, request):
+def test_a_start_goes_through_two_nights(start, project, tiny_model, tmp_path, request, capsys):
     if start in TABLES:
         write("table.jsonl", start, 100)
         command("init", "--data", "table.jsonl", *TABLES[start])
@@ -131,11 +131,14 @@ def test_a_start_goes_through_two_nights(start, project, tiny_model, tmp_path, r
     run = rayflow.run(
         "run.yaml", settings | {"model": tiny_model, "train.learning_rate": 1e-5}, until="train"
     )
+    assert "Serve it:" in "".join(capsys.readouterr())
 
     nights = []
     for day in DAYS:
         write(f"days/{day}.jsonl", start, 12)
         nights.append(rayflow.refresh("night.yaml", settings, date=day))
+    said = "".join(capsys.readouterr())
+    assert "Model:" in said and "Serve it:" not in said, "only the gate puts a night's model in service"
     first, second = nights
     assert [each.table.status for each in nights] == ["promoted"] * 2, (first.reasons, second.reasons)
     assert second.table.rows > first.table.rows and first.model.baseline == str(run.model)

@@ -109,7 +109,13 @@ class Training:
         outdated = [name for name in stored if plan.artifacts[name].changes(plan.identities[name])]
         if self._pointer is not None and not outdated:
             self._reuse_responses(plan)
-        job.run(self.config, console, force=outdated, retry_failed=retry_failed)
+        job.run(
+            self.config,
+            console,
+            force=outdated,
+            retry_failed=retry_failed,
+            is_gated=self._pointer is not None,
+        )
         learned = stored_prompts(PreferenceTable(self._folder.table), self._version, ())
         write_prompt_format(self.model, prompt_format(self.plan.config, learned))
         remove_groups(self._folder, self._version)
