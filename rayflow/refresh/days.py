@@ -105,7 +105,7 @@ def days_to_read(
             f"The data of {listed(emptied)} is now empty. Its rows stay, unless you run --recompute."
         )
     if absent:
-        warnings.append(f"No refresh has run for {listed(absent[::-1])}, and there is no data for it.")
+        warnings.append(f"No refresh has succeeded for {listed(absent[::-1])}, and there is no data for it.")
     first = _before(day, config.refresh.catch_up_days)
     if last < _before(first, 1):
         warnings.append(
