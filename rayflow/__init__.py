@@ -1,5 +1,7 @@
 """Prompts in, aligned language model out, as one resumable job on Ray.
 
+For example::
+
     import rayflow
 
     run = rayflow.run("mine.yaml", overrides={"select.beta": 0.3})  # resumes if it was interrupted

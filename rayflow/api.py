@@ -382,6 +382,8 @@ def score(
 ) -> np.ndarray:
     """Score responses to one row of data, as a run would.
 
+    For example::
+
         rayflow.score({"kind": "math"}, {"question": "What is 2 + 3?", "answer": "5"}, ["#### 5", "#### 6"])
 
     The reward stays set up for later calls, and is closed when Python exits.
