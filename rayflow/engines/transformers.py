@@ -24,6 +24,7 @@ from rayflow.errors import DataError, MissingPackageError, ModelError
 from rayflow.models.chat.decoding import ResponseDecoder
 from rayflow.models.chat.tokenizer import read_tokenizer
 from rayflow.models.device_map import place
+from rayflow.models.downcast import warn_of_downcast
 from rayflow.models.loading import load_policy
 from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import check_model_folder, loadable, num_positions, tokenizer_source
@@ -109,6 +110,7 @@ class TransformersEngine:
             )
         except (OSError, ValueError) as error:
             raise ModelError(f"transformers cannot load '{path}': {error}") from error
+        warn_of_downcast(path, loaded.dtype)
         from rayflow.engines.decode import Decoder, Seq2SeqDecoder, use_grouped_attention
 
         if options.device == "auto":

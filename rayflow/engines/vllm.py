@@ -25,6 +25,7 @@ from rayflow.engines.base import Generation, SamplingOptions, before_stop, check
 from rayflow.errors import DataError, EngineDeadError, MissingPackageError, ModelError, StageError
 from rayflow.models.chat.decoding import ResponseDecoder
 from rayflow.models.chat.tokenizer import read_tokenizer
+from rayflow.models.downcast import warn_of_downcast
 from rayflow.models.resolve import base_of, check_model_folder, loadable, tokenizer_source
 from rayflow.models.vllm import reload
 from rayflow.models.vllm.adapter_check import INSPECTION, WORKER_EXTENSION, check_applied
@@ -178,6 +179,7 @@ class VllmEngine:
             os.environ["OMP_NUM_THREADS"] = str(threads)
             config.parallel_config.distributed_executor_backend = "uni"
         share_compile_cache(config.model_config)
+        warn_of_downcast(path, config.model_config.dtype)
         self._path, self._started_with = path, arguments
         self._architecture = reload.architecture(config.model_config)
         self._can_reload = self._is_resident and _can_reload(config, self._is_cpu)
@@ -248,6 +250,7 @@ class VllmEngine:
             *self._stop_token_ids
         }:
             return False
+        warn_of_downcast(path, model_config.dtype)
         engine.output_processor.tokenizer = self._tokenizer
         if self._is_asleep:  # the cache comes last: loading takes memory too
             await engine.wake_up(["weights"])

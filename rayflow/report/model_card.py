@@ -22,6 +22,7 @@ from rayflow.config.reward import RewardConfig
 from rayflow.core import formatting as words
 from rayflow.core.options import KindOptions
 from rayflow.errors import RayflowError
+from rayflow.models.downcast import is_trained_in_float32
 from rayflow.models.resolve import ADAPTER, adapter_config, base_of, is_encoder_decoder, is_hub_id
 from rayflow.models.vllm.served_adapter import is_misread_by_vllm
 from rayflow.pipeline.plan import Plan
@@ -48,6 +49,13 @@ _MISREAD = (
     "\n"
     "Load this adapter with PEFT on `AutoModelForCausalLM`. `vllm serve --enable-lora` rejects it, or ignores "
     "some or all of it without a warning: serve the result of `rayflow merge` instead.\n"
+    "\n"
+)
+_FLOAT32 = (
+    "## Serving\n"
+    "\n"
+    "This model was trained in float32. Load it in float32, as with `vllm serve --dtype float32`: "
+    "half precision can round its update away.\n"
     "\n"
 )
 
@@ -120,6 +128,7 @@ def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[st
         f"## Scores\n\n{escape_markdown(scores)}\n{remarks}\n\n{benchmarks}"
         f"{_prompting(config, read_prompt_format(folder / FORMAT_FILE)) if isinstance(config, RunConfig) else ''}"
         f"{_serving(folder) if is_adapter else ''}"
+        f"{_FLOAT32 if is_trained_in_float32(folder) else ''}"
         f"## Settings\n\n```yaml\n{settings}```\n"
     )
 
@@ -183,10 +192,12 @@ def serve_command(model: Place, engine: KindOptions | None = None) -> str:
     if is_encoder_decoder(str(model)):
         return ""
     gpus = getattr(engine, "tensor_parallel_size", 1)
+    # By default vLLM loads float32 weights in half precision.
+    dtype = " --dtype float32" if is_trained_in_float32(model) else ""
     if isinstance(model, Bucket):
-        return f"copy that directory to this machine, and run {_server('DIRECTORY', gpus)}"
+        return f"copy that directory to this machine, and run {_server('DIRECTORY', gpus)}{dtype}"
     if (base := base_of(str(model))) is None:
-        return _server(str(model), gpus)
+        return _server(str(model), gpus) + dtype
     if _serving(model) or adapter_config(str(model)).get("use_dora"):
         return f"rayflow merge {shlex.quote(str(model.parent.parent))} merged && {_server('merged', gpus)}"
     name, _, revision = base.partition("@") if is_hub_id(base) else (base, "", "")

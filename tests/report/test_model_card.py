@@ -14,7 +14,7 @@ from rayflow.report import model_card
 from rayflow.report.model_card import FILE
 from rayflow.report.page import data_name
 from rayflow.report.run_report import report
-from rayflow.storage.files import read_json
+from rayflow.storage.files import read_json, write_json
 from tests.test_whole import finished_run, prompt_file, small_settings  # noqa: F401
 
 
@@ -118,6 +118,17 @@ def test_the_serving_command_is_the_one_that_works_in_the_installed_build(
     )
     split = model_card.serve_command(Path(tiny_model), VllmEngine.Config(tensor_parallel_size=4))
     assert split == command + (" --tensor-parallel-size 4" if installed == "vllm" else "")
+
+
+def test_a_model_that_was_trained_in_float32_is_served_in_float32(settings):
+    settings["train"]["precision"] = "float32"
+    plan = finished_run(RunConfig.model_validate(settings))
+    folder = plan.artifacts["train"].folder / "model"
+    assert model_card.serve_command(folder).endswith(" --dtype float32")
+    assert "--dtype float32" in parts(folder)[1]
+    assert "--dtype float32" in (plan.config.root / "report.html").read_text()
+    write_json(folder / "config.json", read_json(folder / "config.json") | {"dtype": "bfloat16"})
+    assert "--dtype" not in model_card.serve_command(folder)
 
 
 def test_packages_that_would_crash_the_server_are_removed_first(tiny_model, monkeypatch):
