@@ -18,7 +18,7 @@ For example::
 `rayflow.RayflowError`; its subclasses are in `rayflow.errors`.
 """
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 
 import sys as _sys
 from importlib import import_module as _import_module
