@@ -42,6 +42,16 @@ SMALL_TICKETS = (
 )
 """For the configuration that `init` writes."""
 KILLED_GENERATION = ("--set=name=killed-generation", "--set=output=resumed.csv")
+KILLED_ROUNDS = ("run", "evaluated-rounds.yaml", "--set=name=killed-evaluated-rounds")
+ERASED = "12 Elm Street"
+"""In one row of the first day's answers."""
+LABELLING = (
+    "--data=new-tickets.csv",
+    "--set=confidence=true",
+    "--set=sample.engine={kind: transformers, dtype: float32}",
+    "--set=compute.runner=local",
+)
+"""For `generate` with a model outside its run. The prompts are left to the model's prompt format."""
 
 
 class User:
@@ -104,9 +114,13 @@ def write_data(folder: Path) -> None:
             for rating in ratings
         )
         _write_lines(folder / f"votes-{day}.jsonl", votes)
+        answers = [f"the {kind} {number}.{i},{kind}\n" for i in range(2) for kind in ("film", "play")]
+        answers += [f"a film at {ERASED},film\n"] if number == 0 else []
+        (folder / f"answers-{day}.csv").write_text("Subject,Category\n" + "".join(answers))
     _write_lines(folder / "stories.jsonl", ({"prompt": f"story {i}"} for i in range(20)))
     tickets = (f"the {kind} {i},{kind}\n" for i in range(20) for kind in ("film", "play"))
     (folder / "tickets.csv").write_text("Subject,Category\n" + "".join(tickets))
+    (folder / "new-tickets.csv").write_text("Subject\na lovely film\nso dull a play\nwhy\n")
 
 
 def write_model(folder: Path) -> None:
@@ -225,6 +239,20 @@ def store_since_b396a0cf(user: User) -> None:
         user.calls("refresh", "recipe.yaml", "--date", day)
 
 
+def store_since_d17f23c1(user: User) -> None:
+    """What the fifth release could not store."""
+    user.calls("run", "evaluated-rounds.yaml")
+    # A round has four steps, so the second is one step past its first checkpoint.
+    user.calls(*KILLED_ROUNDS, killed_at="logged:7")
+    for day in DAYS[:2]:
+        user.calls("refresh", "answers.yaml", "--date", day)
+    user.calls("table", "runs/answers", "--delete", ERASED, "--yes")
+    user.calls("run", "labeller.yaml")
+    (model,) = user.folder.glob("runs/labeller/*-train/model")
+    shutil.copytree(model, user.folder / "labeller")
+    user.calls("generate", "labeller", *LABELLING, "--output=labelled.jsonl")
+
+
 def pack(folder: Path, archive: Path) -> None:
     """The folder in one file, without what the tests do not read."""
 
@@ -252,6 +280,7 @@ def main(checkout: str) -> None:
         store_since_b232e47e(user)
         store_since_1720bd38(user)
         store_since_b396a0cf(user)
+        store_since_d17f23c1(user)
         pack(folder, HERE / f"{name}.tar.xz")
     told = subprocess.run(
         [sys.executable, HERE / "describe.py"],

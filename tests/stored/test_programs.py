@@ -38,7 +38,8 @@ PROMISED = {
     "rayflow.core.seeds": "SEED_SPACING",
     "rayflow.errors": "ConfigError DataError EngineDeadError MissingPackageError ModelError RewardError StageError "
     "RayflowError ArtifactError BucketError BusyError LockedError LeaseError JobError",
-    "rayflow": "run open Run rejection_sample RayflowError __version__ score submit refresh SubmittedJob",
+    "rayflow": "run open Run rejection_sample RayflowError __version__ score submit refresh SubmittedJob "
+    "generate evaluate train_reward",
     "rayflow.core.schema": "view",
 }
 """Names that users' own modules import, by module. A module may only pass them on; none of them goes."""

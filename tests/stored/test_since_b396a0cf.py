@@ -12,7 +12,7 @@ from rayflow.refresh.table.delta import PreferenceTable
 from tests.stored.conftest import since
 from tests.stored.make import DAYS, KILLED_GENERATION
 
-pytestmark = pytest.mark.parametrize(
+each_release = pytest.mark.parametrize(
     "user", since("008503d", "3ebf7c1", "b232e47e", "1720bd38"), indirect=True
 )
 
@@ -24,6 +24,7 @@ def rows(name):
     ]
 
 
+@each_release
 def test_a_killed_generation_keeps_its_shards_and_writes_the_same_file(user):
     markers = {
         path: path.read_bytes() for path in Path("runs/killed-generation").glob("*-sample/shards/[0-9]*.json")
@@ -36,6 +37,7 @@ def test_a_killed_generation_keeps_its_shards_and_writes_the_same_file(user):
         assert [row["prompt"] for row in csv.DictReader(file)] == [f"story {i}" for i in range(20)]
 
 
+@each_release
 def test_stored_votes_keep_their_weight_beside_the_next_days(user):
     assert [sorted(row["rewards"]) for row in rows("votes")] == [pytest.approx([2, 25 / 6])] * 3
     assert "Already done" in user.calls("refresh", "votes.yaml", "--date", DAYS[1])
@@ -44,6 +46,7 @@ def test_stored_votes_keep_their_weight_beside_the_next_days(user):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("user", ["b396a0cf"], indirect=True)  # later tables are continual from the start
 @pytest.mark.parametrize("switch", [(), ("--set", "refresh.continual={}")])
 def test_a_promoted_model_is_trained_on_as_before_until_one_line_switches_the_table(user, switch):
     stored, served = rows("recipe"), user.json("runs/recipe/serving.json")["model"]

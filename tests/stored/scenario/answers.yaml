@@ -1,0 +1,4 @@
+extends: labeller.yaml
+name: answers
+prompts: {train: {path: "answers-{date}.csv"}}
+refresh: {missing: keep, train: true}
