@@ -52,12 +52,13 @@ def run(
         retry_failed: retry only the failed rows. Later stages include the recovered rows; training then
             starts from the beginning.
         only: run one part from what is stored: "sample", "score", "select", "train" or "evaluate".
-        until: run everything up to this part.
+        until: run everything up to this part. Of rounds, `only` and `until` work on the next unfinished one.
         dry_run: check the settings and print the plan, start nothing. The run that is returned need not exist.
         quiet: print nothing; else progress goes to standard output, in a notebook below the cell.
 
     Returns:
-        The run, or its last round.
+        The run. Of a fixed number of rounds, the best round. Under `num: auto`, the whole job, which stands for
+        its best round.
 
     Raises:
         ConfigError: the configuration cannot be used; the message names every key.
@@ -67,12 +68,13 @@ def run(
     """
     from rayflow import job
     from rayflow.config import RunConfig
-    from rayflow.pipeline.run_dir import last_round
+    from rayflow.pipeline.rounds.history import result_run
 
     with _working(quiet) as console:
         settings = _settings(config, overrides, RunConfig)
         job.run(settings, console, force, dry_run, only, until, retry_failed)
-        return Run(last_round(settings.root))
+        # Programs with a fixed number of rounds look for the stages in `Run.folder`.
+        return Run(settings.root if settings.rounds.num == "auto" else result_run(settings.root))
 
 
 def evaluate(
@@ -152,7 +154,7 @@ def open(folder: str | os.PathLike[str] | Place) -> Run:
 
     Args:
         folder: the run directory, such as "runs/quickstart", or one round's, such as "runs/NAME/round-2".
-            A nightly table stands for the run that trained its model in service.
+            Rounds stand for their best round. A nightly table stands for the run that trained its model in service.
 
     Raises:
         ArtifactError: not a run directory.
@@ -186,11 +188,11 @@ class Run:
         """
         from rayflow.errors import ArtifactError
         from rayflow.pipeline.plans.stored import open_any
+        from rayflow.pipeline.rounds.weights import stored_model
 
         if (trained := open_any(self.folder).artifacts.get("train")) is None:
             raise ArtifactError(f"The job in {self.folder} trains no model.")
-        trained.manifest()
-        return local(trained.folder / "model")
+        return local(stored_model(trained))
 
     @property
     def summary(self) -> dict[str, Any]:
@@ -217,7 +219,11 @@ class Run:
 
     def _page(self) -> Place:
         from rayflow import job
+        from rayflow.pipeline.rounds.history import read_history
+        from rayflow.report.rounds import write_rounds_report
 
+        if read_history(self.folder) is not None:
+            return write_rounds_report(self.folder)[0]
         page = self.folder / "report.html"
         changed = [path.stat().st_mtime for path in self.folder.glob("[0-9][0-9]-*/manifest.json")]
         changed += [path.stat().st_mtime for path in self.folder.glob(".replaced")]  # stages to be made anew

@@ -52,8 +52,12 @@ class DivergedError(StageError):
     """The loss or its gradient is not finite. Resuming would reach the same step again."""
 
 
+class NothingToLearnError(StageError):
+    """The responses give the loss nothing to train on, as when all of a prompt's candidates are right."""
+
+
 class BudgetError(StageError):
-    """The job's budget for endpoints is used up. Running it again helps only with a higher budget."""
+    """The job's budget is used up. Running it again helps only with a higher budget."""
 
     exit_code = 4
 

@@ -1,4 +1,4 @@
-"""A run from start to report: the plan is made, checked and carried out, round by round, and its report is written.
+"""A run from start to report: the plan is made, checked and carried out, and its report is written.
 
 The commands call these functions with checked settings and a console. Training a reward model and evaluating
 a policy go the same way, with plans of their own (`run_other`).
@@ -19,12 +19,12 @@ from rayflow.config.generate import GenerateConfig
 from rayflow.config.job_kinds import kind_of
 from rayflow.config.reward import RewardConfig
 from rayflow.core.formatting import verbatim
-from rayflow.errors import ArtifactError, ConfigError
-from rayflow.evaluation.verdict import Outcome
+from rayflow.endpoints.options import endpoints_in
+from rayflow.errors import ArtifactError
 from rayflow.notifications.announce import Announcement, announced
 from rayflow.notifications.event import Event, Subject
 from rayflow.pipeline.checks.capacity import needs
-from rayflow.pipeline.checks.capacity_table import print_needs
+from rayflow.pipeline.checks.capacity_table import print_needs, warn_of_disk
 from rayflow.pipeline.checks.cluster_gpus import ask_cluster
 from rayflow.pipeline.checks.data import print_data, print_warnings
 from rayflow.pipeline.checks.dry_run import print_plan, say_first_of, say_unchecked
@@ -32,22 +32,28 @@ from rayflow.pipeline.checks.models import cut_thoughts
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
 from rayflow.pipeline.checks.settings import loss_advice, unread_settings
+from rayflow.pipeline.checks.spend import print_spent
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.placement import check_this_machine
 from rayflow.pipeline.plan import Plan, stages_of_parts
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_any, open_plan
 from rayflow.pipeline.progress.listing import StageListing
-from rayflow.pipeline.residency import MakeRunner, runners
+from rayflow.pipeline.residency import MakeRunner, held_gpus, runners
 from rayflow.pipeline.retry.stages import rows_to_retry, say_retry
 from rayflow.pipeline.reuse import reselected
-from rayflow.pipeline.rounds import checked_rounds, renew, round_configs, write_summary
-from rayflow.pipeline.run_dir import best_round, keep_defaults, stored_choice
+from rayflow.pipeline.rounds.configs import checked_rounds
+from rayflow.pipeline.rounds.estimate import validation_lines, whole_job_lines
+from rayflow.pipeline.rounds.history import read_history, result_run, say_result
+from rayflow.pipeline.rounds.job_dir import JobDir
+from rayflow.pipeline.run_dir import is_worse, keep_defaults
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.tracking import Tracking
 from rayflow.pipeline.user_code.changes import check_code
 from rayflow.report.model_card import serve_command, trained_model
 from rayflow.report.page import PAGE, SUMMARY
+from rayflow.report.rounds import write_rounds_report
+from rayflow.rounds import RoundLoop
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place
 
@@ -66,14 +72,15 @@ def run(
     listing: type[StageListing] = StageListing,
     is_gated: bool = False,
 ) -> None:
-    """Run a plan and write its report, for every round.
+    """Run a plan and write its report; or rounds of it (see `rounds`).
 
     Args:
         config: what to do.
         console: for the person who waits.
         force: stages to redo, with everything that depends on them.
-        dry_run: only check, and print the plan of the first round.
+        dry_run: only check, and print the plan.
         only, until: the one part to run, or the last one (see `plan`); the whole run if neither is given.
+            Of rounds, they apply to the next unfinished one.
         retry_failed: try the failed rows again.
         listing: how the stages of a run with one round are named on the console.
         is_gated: a refresh's gate decides whether the model is served, so the run prints no command that uses it.
@@ -104,38 +111,67 @@ def _run(
     config = keep_defaults(config, console)
     for told in (*unread_settings(config), *cut_thoughts(config), *advice):
         console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
-    rounds = checked_rounds(config)
-    first, *later = plans = [build_run_plan(each) for each in rounds]
-    for plan in later:
+    if config.rounds.num != 1:
+        return _run_rounds(config, console, force, dry_run, only, until, retry_failed)
+    if not (config.root / "run.json").exists() and read_history(config.root) is not None:
+        raise ArtifactError(
+            f"{config.root} holds a job of rounds. Set rounds.num to continue it, or give this run another name."
+        )
+    plan = build_run_plan(*checked_rounds(config))
+    wanted = stages_of_parts(plan, only, until)
+    steps = [[stage for stage in step if wanted is None or stage.name in wanted] for step in plan.steps]
+    with runners(config, steps, console, dry_run) as runner:
+        return _run_once(plan, console, force, dry_run, wanted, retry_failed, runner, listing, is_gated)
+
+
+def _run_rounds(
+    config: RunConfig,
+    console: Console,
+    force: Sequence[str],
+    dry_run: bool,
+    only: str | None,
+    until: str | None,
+    retry_failed: bool,
+) -> Description | None:
+    job = JobDir(config, console, force)
+    first, *later = plans = job.checked_plans()
+    wanted = stages_of_parts(first, only, until)
+    first.dependents(force)  # refuses an unknown stage
+    for plan in later if dry_run else plans:
         preflight(plan)
-    if config.rounds.num == 1:
-        wanted = stages_of_parts(first, only, until)
-        steps = [[stage for stage in step if wanted is None or stage.name in wanted] for step in first.steps]
-        with runners(config, steps, console, dry_run) as runner:
-            return _run_once(
-                first,
+    steps = [step for plan in plans for step in plan.steps]
+    with runners(config, steps, console, dry_run) as runner:
+        if dry_run:
+            say_first_of(config.rounds.num, console)
+            if (
+                not job.history.is_auto and not check_code(first, force).redo
+            ):  # else the later rounds start again anyway
+                for plan in later:
+                    check_code(plan).say(console)
+            _print_dry_run(
+                job.plan(1, evaluated=True) if job.history.rounds else first,
                 console,
                 force,
-                dry_run,
                 wanted,
                 retry_failed,
-                runner=runner,
-                listing=listing,
-                is_gated=is_gated,
             )
-    if only or until:
-        raise ConfigError(
-            f"--only and --until work on one round, and this configuration has {config.rounds.num}. Run all "
-            "rounds, or set rounds.num=1."
-        )
-    with runners(config, [step for plan in plans for step in plan.steps], console, dry_run) as runner:
-        if not dry_run:
-            return _run_rounds(config, console, force, retry_failed, runner)
-        say_first_of(config.rounds.num, console)
-        if not check_code(first, force).redo:  # else the later rounds start again anyway
-            for plan in later:
-                check_code(plan).say(console)
-        return _run_once(first, console, force, dry_run=True, retry_failed=retry_failed)
+        else:
+            _say_name(config, console)
+        lines, disk = whole_job_lines(config, job.history, plans)
+        for line in (*validation_lines(config, job.history), *(lines if dry_run else ())):
+            console.print(verbatim(line), soft_wrap=True, highlight=False)
+        warn_of_disk(first, disk, console)
+        if dry_run:
+            say_unchecked(first, console)
+            return None
+        console.print(f"[bold]Progress:[/] {verbatim(config.root / PAGE)}", soft_wrap=True)
+        # The last part of the last round is the end of the whole job.
+        until = None if until == "evaluate" else until
+        RoundLoop(job, console, runner, held_gpus(config, steps), only, until, retry_failed).run()
+    if any(endpoints_in(config)):
+        print_spent(job.plan(len(job.history.results) or 1).config, console)
+    page, lead = _report_rounds(config.root, console)
+    return completed(page, lead, config.root.glob(f"round-*/{_MANIFESTS}"), config.root / SUMMARY)
 
 
 def run_other(
@@ -180,38 +216,6 @@ def completed(page: Place, lead: str, results: Iterable[Place], summary: Place |
     return describe
 
 
-def _run_rounds(
-    config: RunConfig, console: Console, force: Sequence[str], retry_failed: bool, runner: MakeRunner
-) -> Description:
-    first: Plan | None = None
-    for current in round_configs(config):
-        console.print(f"\n[bold]{config.name}, {current.name} of {config.rounds.num}[/]")
-        plan = build_run_plan(current)
-        if first is None:
-            first = plan
-            _run_once(plan, console, force, retry_failed=retry_failed, runner=runner)
-        else:
-            renew(plan, None if config.rounds.resample else first, force, console)
-            shared = () if config.rounds.resample else plan.shared
-            _run_once(plan, console, retry_failed=retry_failed, shared=shared, runner=runner)
-    rounds, lines = write_summary(config), []
-    for each in rounds:
-        rate = each["evaluation"]["win_rate"] if each["evaluation"] else None
-        results = [] if rate is None else [f"win rate {rate:.1%}"]
-        results += [f"drift {each['drift']['kl']:.3f}"] if each.get("drift") else []
-        benchmarks = (each.get("benchmarks") or {}).items()
-        results += [f"{name} {result['policy']['accuracy']:.1%}" for name, result in benchmarks if result]
-        if each["choice"]["better"] is not None or each["choice"]["verdict"] == Outcome.WORSE:
-            results.append(f"verdict: {each['choice']['verdict']}")
-        lines.append(f"round {each['round']}: {', '.join(results) or 'not evaluated'}")
-        console.print(verbatim(lines[-1]))
-    if (best := best_round(config.root)).name != plan.config.name:
-        lines.append(f"Use {best}: it is the last round with a better model.")
-        console.print(verbatim(lines[-1]), soft_wrap=True)
-    manifests = config.root.glob(f"round-*/{_MANIFESTS}")
-    return completed(best / PAGE, "\n".join(lines), manifests, config.root / SUMMARY)
-
-
 def _run_once(
     plan: Plan,
     console: Console,
@@ -219,40 +223,48 @@ def _run_once(
     dry_run: bool = False,
     only: Collection[str] | None = None,
     retry_failed: bool = False,
-    shared: Collection[str] = (),
     runner: MakeRunner = make_runner,
     listing: type[StageListing] = StageListing,
     is_gated: bool = False,
 ) -> Description | None:
     if dry_run:
-        code = check_code(plan, force, only)
-        code.say(console)
-        redo = code.redo
-        looked = preflight(plan, only, redo)
-        print_data(looked, console)
-        print_warnings(looked, console)
-        print_reward_inputs(plan, console, redo)
-        check_this_machine(plan, only, redo)
-        print_plan(plan, console, redo, only)
-        say_retry(plan, rows_to_retry(plan, retry_failed, only, redo), retry_failed, console)
-        print_needs(plan, needs(plan, only, redo), console)
+        _print_dry_run(plan, console, force, only, retry_failed)
         say_unchecked(plan, console)
         return None
-    _say_name(plan, console)
+    _say_name(plan.config, console)
     tracking = Tracking(plan, console)
     pipeline = Pipeline(plan, runner(plan.config), console, tracking.step, listing=listing)
-    pipeline.run(force, only, retry_failed, shared)
+    pipeline.run(force, only, retry_failed)
     page, lead = _report(plan, console, is_gated)
     tracking.finish()
     return completed(page, lead, plan.config.root.glob(_MANIFESTS), plan.config.root / SUMMARY)
 
 
-def _say_name(plan: Plan, console: Console) -> None:
-    console.print(f"[bold]{plan.config.name}[/]  {verbatim(plan.config.root)}", soft_wrap=True)
+def _print_dry_run(
+    plan: Plan, console: Console, force: Sequence[str], only: Collection[str] | None, retry_failed: bool
+) -> None:
+    code = check_code(plan, force, only)
+    code.say(console)
+    redo = code.redo
+    looked = preflight(plan, only, redo)
+    print_data(looked, console)
+    print_warnings(looked, console)
+    print_reward_inputs(plan, console, redo)
+    check_this_machine(plan, only, redo)
+    print_plan(plan, console, redo, only)
+    say_retry(plan, rows_to_retry(plan, retry_failed, only, redo), retry_failed, console)
+    print_needs(plan, needs(plan, only, redo), console)
+
+
+def _say_name(config: JobConfig, console: Console) -> None:
+    console.print(f"[bold]{config.name}[/]  {verbatim(config.root)}", soft_wrap=True)
 
 
 def write_report(folder: Place, console: Console) -> None:
     """Write the report of a run, a reward model's training or an evaluation, finished or not."""
+    if read_history(folder) is not None:
+        _report_rounds(folder, console)
+        return
     plan = open_any(folder)
     if isinstance(plan.config, GenerateConfig):
         raise ArtifactError(
@@ -265,18 +277,35 @@ def write_report(folder: Place, console: Console) -> None:
 def _report(plan: Plan, console: Console, is_gated: bool = False) -> tuple[Place, str]:
     path, lead = kind_of(plan.config).report(plan)
     console.print(f"\n{verbatim(lead)}")
-    if isinstance(plan.config, RunConfig) and (model := trained_model(plan)) is not None:
-        console.print(f"[bold]Model:[/] {verbatim(model)}", soft_wrap=True)
-        if not is_gated and stored_choice(plan.config.root)["verdict"] != Outcome.WORSE:
-            if command := serve_command(model, plan.config.policy_engine):
-                console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
-            command = (
-                f"rayflow generate {shlex.quote(str(plan.config.root))} --data new.csv --output answers.csv"
-            )
-            console.print(f"[bold]Apply it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
+    _say_model(plan, plan.config.root, console, is_gated)
     label = "Output" if isinstance(plan.config, GenerateConfig) else "Report"
     console.print(f"[bold]{label}:[/] {verbatim(path)}", soft_wrap=True)
     return path, lead
+
+
+def _report_rounds(root: Place, console: Console) -> tuple[Place, str]:
+    """The job's page, and the verdict on its result."""
+    has_run = (result_run(root) / "config.yaml").exists()
+    plan = open_any(root) if has_run else None
+    verdict = kind_of(plan.config).report(plan)[1] if plan else ""
+    path, lead = write_rounds_report(root)
+    console.print(f"\n{verbatim(lead)}\n\n{verbatim(verdict)}".rstrip())
+    if plan is not None:
+        _say_model(plan, root, console)
+    console.print(f"[bold]Report:[/] {verbatim(path)}", soft_wrap=True)
+    return path, f"{lead}\n{verdict}"
+
+
+def _say_model(plan: Plan, root: Place, console: Console, is_gated: bool = False) -> None:
+    """Where a run's model is, and the commands that use it. `root` is the directory that the user has named."""
+    if not isinstance(plan.config, RunConfig) or (model := trained_model(plan)) is None:
+        return
+    console.print(f"[bold]Model:[/] {verbatim(model)}", soft_wrap=True)
+    if not is_gated and not is_worse(plan.config.root):
+        if command := serve_command(model, plan.config.policy_engine):
+            console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
+        command = f"rayflow generate {shlex.quote(str(root))} --data new.csv --output answers.csv"
+        console.print(f"[bold]Apply it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
 
 
 def reselect(folder: Place, overrides: list[str], name: str | None, console: Console) -> Place:
@@ -290,7 +319,8 @@ def reselect(folder: Place, overrides: list[str], name: str | None, console: Con
         ConfigError: a setting does not fit, would change the sampling or the scores, or asks for new ones.
     """
     plan = reselected(open_plan(folder), overrides, name, console)
-    _say_name(plan, console)
+    say_result(folder, console)
+    _say_name(plan.config, console)
     selecting = stages_of_parts(plan, until="select") or []
     first = tuple(step for step in plan.steps if any(stage.name in selecting for stage in step))
     Pipeline(replace(plan, steps=first), LocalRunner(plan.config.compute), console).run(only=selecting)

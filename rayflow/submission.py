@@ -283,13 +283,8 @@ def _check_part(config: JobConfig, options: SubmitOptions) -> None:
         inside = [name for name, stages in PARTS.items() if part in stages]
         hint = f" The stage '{part}' belongs to the part '{inside[0]}'." if inside else ""
         raise ConfigError(f"Unknown part '{part}'. The parts of a run: {', '.join(PARTS)}.{hint}")
-    if config.rounds.num > 1:
-        raise ConfigError(
-            f"--until and --job work on one round, and this configuration has {config.rounds.num}. Submit the "
-            "full run, or set rounds.num=1."
-        )
     samples = config.selects
-    evaluates = config.prompts.evaluation is not None or bool(config.evaluate.benchmarks)
+    evaluates = config.prompts.evaluation or config.evaluate.benchmarks or config.rounds.num != 1
     if (part in ("sample", "score") and not samples) or (part == "evaluate" and not evaluates):
         why = f"its source is '{config.source}'" if part != "evaluate" else "it has no prompts.evaluation"
         raise ConfigError(f"This run has no part '{part}': {why}.")

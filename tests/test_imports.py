@@ -38,6 +38,7 @@ LAYERS: tuple[set[str], ...] = (
     {"pipeline"},
     {"quickstart", "starts"},
     {"report"},
+    {"rounds"},
     {"job"},
     {"api"},
     {"refresh"},

@@ -117,7 +117,6 @@ def test_a_job_that_a_restarted_head_has_lost_is_submitted_again(client: Client,
     [
         ({"until": "pair"}, "'pair' belongs to the part 'select'"),
         ({"job": "evaluate"}, "no part 'evaluate'"),
-        ({"until": "select", "overrides": {"rounds.num": 2}}, "work on one round"),
         ({"env": {"A": "b"}}, "list of names"),
     ],
 )

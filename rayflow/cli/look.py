@@ -278,19 +278,23 @@ def verify(
     Exits with 1 if an output is corrupt or missing, unless --repair is given.
     """
     from rayflow.pipeline.plans.stored import open_any
+    from rayflow.pipeline.rounds.history import read_history, round_folders
     from rayflow.pipeline.run_dir import job_of
     from rayflow.tools.verify import repair as repair_
     from rayflow.tools.verify import verify
 
-    plan = open_any(run_folder)
-    findings = verify(plan)
+    rounds = [run for run in round_folders(run_folder) if (run / "config.yaml").exists()]
+    read_history(run_folder)  # raises if that is corrupt
+    by_plan = [(plan, verify(plan)) for plan in map(open_any, rounds or [run_folder])]
+    findings = [finding for _, own in by_plan for finding in own]
     if not findings:
         console.print(f"Nothing is stored yet in {verbatim(run_folder)}.", soft_wrap=True)
         return
-    for finding in findings:
-        mark = "[green]✓[/]" if finding.whole else "[red]✗[/]"
-        console.print(f"{mark} {finding.stage:<20} {_checked([finding])}")
-        for detail in finding.details:
+    by_name = [(each.stage, [each]) for each in findings]
+    for name, own in [(plan.config.name, own) for plan, own in by_plan] if rounds else by_name:
+        mark = "[green]✓[/]" if all(each.whole for each in own) else "[red]✗[/]"
+        console.print(f"{mark} {name:<20} {_checked(own)}")
+        for detail in (detail for each in own for detail in each.details):
             console.print(f"  {detail}", soft_wrap=True, markup=False)
     damaged = sum(len(finding.details) for finding in findings)
     console.print(
@@ -300,8 +304,9 @@ def verify(
         return
     if not repair:
         raise typer.Exit(1)
-    for stage, what in repair_(plan, findings).items():
-        console.print(f"invalidated: {stage}, {what}")
+    for plan, own in by_plan:
+        for stage, what in repair_(plan, own).items():
+            console.print(f"invalidated: {f'{plan.config.name}/' if rounds else ''}{stage}, {what}")
     console.print(
         f"Now run it again: rayflow {job_of(run_folder).command} {verbatim(run_folder)}", soft_wrap=True
     )

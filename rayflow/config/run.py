@@ -10,6 +10,7 @@ from pydantic import (
     AfterValidator,
     BeforeValidator,
     Field,
+    PositiveInt,
     SerializerFunctionWrapHandler,
     ValidationError,
     ValidationInfo,
@@ -55,8 +56,8 @@ class PromptOptions(Options):
 
     Attributes:
         train: the training prompts.
-        validation: held-out prompts on which `train.choose` selects the model. If unset, a search sets a fifth of the
-            training prompts aside, 256 at most.
+        validation: held-out prompts on which rounds are compared, and on which `train.choose` selects the model. If
+            unset, a search and `rounds.num: auto` set up to a fifth of the training prompts aside, 256 at most.
         evaluation: held-out prompts for the final comparison. If unset, no win rate is measured.
         train_range: use only the usable training prompts from the first index up to, but not including, the second,
             such as [1000, 2000]. None uses all. `rounds.prompts_per_round` sets it for each round.
@@ -136,6 +137,18 @@ class DriftOptions(Options):
     max_tokens: int = Field(default=64, gt=0)
 
 
+class ValidationOptions(Options):
+    """The measurement of a round's model on `prompts.validation`.
+
+    Attributes:
+        num_prompts: how many of the first validation prompts are used.
+        num_samples: responses per prompt, unless decoding is greedy.
+    """
+
+    num_prompts: int = Field(gt=0)
+    num_samples: int = Field(gt=0)
+
+
 def check_reward_names(rewards: dict[str, Any]) -> dict[str, Any]:
     """Refuse a name that cannot be part of a stage's."""
     for name in rewards:
@@ -163,12 +176,15 @@ class EvaluationOptions(Options):
         limits: what a better model must keep. A search chooses under them, like `train.choose.limits`.
         original_model: an earlier model with which the policy and the baseline are both compared. The limits then hold
             against that model too. A refresh sets it to model 0.
+        seed: the seed of the responses to held-out prompts. If unset, the sampling seed; in rounds, that of round 1.
+        validation: also measure the trained model on `prompts.validation`. If unset, rounds choose its size.
     """
 
     # What a model holds is in the fingerprint of the stage that samples from it, not where it lies.
     # So is its engine. Benchmarks, second opinions and drift have stages of their own.
     HARDWARE = frozenset(
         {"baseline_model", "benchmarks", "engine", "rewards", "drift", "limits", "original_model"}
+        | {"seed", "validation"}
     )
 
     baseline: Literal["sft", "target"] = "sft"
@@ -185,6 +201,8 @@ class EvaluationOptions(Options):
     drift: Annotated[DriftOptions | None, Earlier(absent=None)] = DriftOptions()
     limits: Annotated[LimitOptions | None, Earlier(absent=None)] = None
     original_model: Annotated[str | None, Earlier(absent=None)] = None
+    seed: Annotated[int | None, Earlier(absent=None)] = Field(default=None, ge=0)
+    validation: Annotated[ValidationOptions | None, Earlier(absent=None)] = None
 
     def against(self, baseline_model: str, first_model: str) -> EvaluationOptions:
         """For a later round or refresh: drift stays relative to the first model, so that it cannot add up unseen."""
@@ -378,32 +396,67 @@ class ComputeOptions(Options):
 
 
 class RoundOptions(Options):
-    """Iterative training: each round repeats the run, starting from the previous round's policy.
+    """Iterative training: each round samples from the model so far, and trains it. The best round is the result.
 
     Attributes:
-        num: the number of rounds.
+        num: the number of rounds, or "auto" to repeat until the gain ends.
+        patience: with `num: auto`, stop after this many rounds in a row without a gain or an upward trend.
+        on_harm: "discard" a round that does harm, and scale back one that passes the drift limit; or "continue" every
+            round as it is, for a schedule of `overrides` that begins with a warm-up.
         reference: the reference model of later rounds: the "previous" round's policy, or the "original" SFT model.
             With `reference.source: sampler`, it must be the model that samples.
         resample: sample and score again in every round. If false, every round trains on the first round's responses.
         overrides: settings of each round, in order, such as [{select.threshold: 0.7}, {select.threshold: 0.8}].
         prompts_per_round: give each round so many new training prompts, in the order of the dataset. None uses all
-            prompts in every round.
+            prompts in every round. With `num: auto`, prompts are used again when they run out.
     """
 
-    num: int = Field(default=1, gt=0)
+    num: PositiveInt | Literal["auto"] = 1
+    patience: Annotated[int, Earlier(absent=4)] = Field(default=4, gt=0)
+    on_harm: Annotated[Literal["discard", "continue"], Earlier(absent="discard")] = "discard"
     reference: Literal["previous", "original"] = "previous"
     resample: bool = True
     overrides: tuple[dict[str, Any], ...] = ()
     prompts_per_round: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
 
+    @field_validator("num", mode="wrap")
+    @classmethod
+    def _is_a_number_or_auto(cls, value: Any, validate: Callable[[Any], Any]) -> Any:
+        """One sentence for a mistake, not one for each of the two forms."""
+        try:
+            return validate(value)
+        except ValueError:
+            raise ValueError("Input should be a whole number greater than 0, or auto") from None
+
     @model_validator(mode="after")
-    def _new_prompts_are_sampled(self) -> RoundOptions:
+    def _fits(self) -> RoundOptions:
+        if self.num == "auto" and self.on_harm == "continue":
+            raise ValueError(
+                "num: auto continues only rounds that do no harm: remove on_harm, or give num a number"
+            )
         if self.prompts_per_round and not self.resample:
             raise ValueError(
                 "prompts_per_round gives each round new prompts, and resample: false reuses the first round's "
                 "responses: remove one of them"
             )
         return self
+
+
+class RunBudget(Budget):
+    """Limits on a run's spending, over all workers, stages, rounds and resumes. They can change on resume.
+
+    Attributes:
+        hours: the wall time of a job of rounds. No round begins that is expected to exceed it.
+        gpu_hours: the same for its GPU hours.
+    """
+
+    hours: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
+    gpu_hours: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
+
+    @model_serializer(mode="wrap")
+    def _only_if_set(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """An evaluation inherits a run's budget, and has no such settings."""
+        return {k: v for k, v in dump(self).items() if v is not None or k in Budget.model_fields}
 
 
 OnCodeChange = Literal["stop", "recompute", "ignore"]
@@ -475,8 +528,10 @@ class RunConfig(JobConfig):
         pair: how accepted responses are paired, with `source: sampled`. If unset, `first_round`, or `right_wrong` with
             a verifier, or `none` if the loss uses no pairs.
         max_failed_fraction: a stage stops if more than this fraction of its rows fail.
+        budget: the job's limits for endpoints, and for the time of its rounds. Not part of a fingerprint.
     """
 
+    budget: Annotated[RunBudget | None, Earlier(absent=None)] = None
     source: Literal["sampled", "given", "direct", "targets"] = "sampled"
     prompts: PromptOptions
     sample: SampleOptions = SampleOptions()
@@ -530,10 +585,7 @@ class RunConfig(JobConfig):
             )
         if self.reference.source == "sampler":
             self._check_sampler_is_reference()
-        if len(self.rounds.overrides) > self.rounds.num:
-            raise ValueError(
-                f"rounds.overrides has {len(self.rounds.overrides)} entries for {self.rounds.num} rounds"
-            )
+        self._check_rounds()
         self._check_engines()
         check_engine_within("reward", self.reward, "compute.score", self.compute.score)
         for name, reward in self.evaluate.rewards.items():
@@ -553,6 +605,26 @@ class RunConfig(JobConfig):
                 "or train.choose.limits.max_drift: null"
             )
         return self
+
+    def _check_rounds(self) -> None:
+        num, overrides = self.rounds.num, self.rounds.overrides
+        if num != "auto" and len(overrides) > num:
+            raise ValueError(f"rounds.overrides has {len(overrides)} entries for {num} rounds")
+        if self.reward is None and (num == "auto" or self.evaluate.validation):
+            raise ValueError("reward is required to compare rounds: add one, or give rounds.num a number")
+        if num == 1 and self.evaluate.validation and self.prompts.validation is None:
+            raise ValueError(
+                "evaluate.validation needs prompts.validation: set it, or remove evaluate.validation"
+            )
+        if num == "auto" and self.prompts.validation and self.prompts.validation == self.prompts.evaluation:
+            raise ValueError(
+                "prompts.validation and prompts.evaluation are the same, and the prompts that choose a round cannot "
+                "give its verdict: remove prompts.validation, and training prompts are set aside"
+            )
+        if num == 1 and self.budget and (self.budget.hours or self.budget.gpu_hours):
+            raise ValueError(
+                "budget.hours and budget.gpu_hours bound a job of rounds: set rounds.num: auto, or remove them"
+            )
 
     @property
     def selects(self) -> bool:
@@ -585,7 +657,7 @@ class RunConfig(JobConfig):
     def measures_drift(self) -> bool:
         """Whether the run has the stages for it: if it is evaluated or searches."""
         is_evaluated = self.prompts.evaluation or self.evaluate.benchmarks or self.train.searches
-        return self.evaluate.drift is not None and bool(is_evaluated)
+        return self.evaluate.drift is not None and bool(is_evaluated or self.evaluate.validation)
 
     @property
     def policy_engine(self) -> KindOptions:
@@ -605,7 +677,7 @@ class RunConfig(JobConfig):
         if not sources:
             check_engine("sample.engine", sample.engine, "compute.sample", compute.sample)
             check_room("sample", sample.engine, sample.max_tokens)
-        is_compared = self.prompts.evaluation or self.train.choose
+        is_compared = self.prompts.evaluation or self.train.choose or self.evaluate.validation
         if is_compared or self.evaluate.benchmarks or self.evaluate.engine or self.train.stay_close:
             check_engine(self.policy_engine_key, self.policy_engine, "compute.sample", compute.sample)
         if is_compared:
@@ -636,9 +708,9 @@ class RunConfig(JobConfig):
     def _check_adapter_is_served(self) -> None:
         """The trained policy must be one that the engine can sample from, where anything samples from it."""
         rounds, adapter = self.rounds, self.train.adapter
-        is_sampled = self.prompts.evaluation or self.train.searches
+        is_sampled = self.prompts.evaluation or self.train.searches or self.evaluate.validation
         engines = {self.policy_engine_key: self.policy_engine} if is_sampled else {}
-        if rounds.num > 1 and rounds.resample and self.sample.model is None:
+        if rounds.num != 1 and rounds.resample and self.sample.model is None:
             sources = self.sample.resolved_sources
             engines |= {f"{each.key}.engine": each.engine for each in sources if each.model_name is None}
             engines |= {} if sources else {"sample.engine": self.sample.engine}
@@ -678,7 +750,7 @@ class RunConfig(JobConfig):
         rounds = self.rounds
         new_sampler = self.sample.model is None and rounds.resample
         new_reference = self.reference.model is None and rounds.reference == "previous"
-        if rounds.num > 1 and new_sampler != new_reference:
+        if rounds.num != 1 and new_sampler != new_reference:
             policy = {True: "the previous round's policy", False: "the first round's"}
             raise ValueError(
                 f"reference.source 'sampler' is the sampling policy, but from round 2 on {policy[new_sampler]} "

@@ -51,7 +51,9 @@ class Budget(Options):
     @classmethod
     def _has_a_unit(cls, data: Any) -> Any:
         if isinstance(data, int | float | str):
-            raise ValueError("needs a unit: write {cost: ..}, {requests: ..} or {tokens: ..}")
+            raise ValueError(
+                "needs a unit: write {cost: ..}, {requests: ..} or {tokens: ..}, or for rounds {hours: ..}"
+            )
         return data
 
 

@@ -229,6 +229,11 @@ def _objections(comparison: Comparison) -> Iterator[tuple[Rule, str]]:
         yield Rule.CONSTANT, f"The model does not clearly beat a constant answer. {constant.sentence}"
 
 
+def losses_of(comparison: Comparison) -> list[str]:
+    """A sentence for each significant loss."""
+    return [text for rule, text in _losses(comparison) if rule in _LOSSES]
+
+
 def _losses(comparison: Comparison) -> Iterator[tuple[Rule, str]]:
     result = comparison.result
     if comparison.direction < 0:

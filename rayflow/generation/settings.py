@@ -17,7 +17,6 @@ from rayflow.config.job_kinds import RUN
 from rayflow.config.load import as_settings, load_options
 from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError, ConfigError
-from rayflow.evaluation.verdict import Outcome
 from rayflow.generation.output import check_columns
 from rayflow.generation.plan import build_generation_plan
 from rayflow.models.resolve import NO_MODEL, check_model_folder, file_of, is_encoder_decoder, resolve_model
@@ -29,7 +28,9 @@ from rayflow.pipeline.prompt_format import (
     prompt_format,
     read_prompt_format,
 )
-from rayflow.pipeline.run_dir import begun_configs, best_round, config_of, job_of, stored_choice
+from rayflow.pipeline.rounds.history import say_result
+from rayflow.pipeline.rounds.weights import stored_model
+from rayflow.pipeline.run_dir import begun_configs, config_of, is_worse, job_of
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.model.serving import required_pointer
 from rayflow.refresh.table.changes import stored_prompts
@@ -82,14 +83,15 @@ def _inherited(source: str, place: Place, console: Console) -> dict[str, Any]:
         check_model_folder(resolve_model(source))
         return {"model": source, **_stored_format(source)}
     root = place.parent.parent if _is_of_run(place) else place
-    plan = open_plan(best_round(root))
+    plan = open_plan(root)
     assert isinstance(plan.config, RunConfig)
     trained = plan.artifacts["train"].folder / "model"
     model = place.absolute() if _is_of_run(place) else trained
     if model.parent.name != trained.parent.name:  # that of an earlier training in this run
         return _of_run(plan.config, str(model), root, _stored_format(str(model)) or format_of_run(plan))
-    plan.artifacts["train"].manifest()
-    if plan.is_untrained or stored_choice(plan.config.root).get("verdict") == Outcome.WORSE:
+    stored_model(plan.artifacts["train"])
+    say_result(root, console)
+    if plan.is_untrained or is_worse(plan.config.root):
         what = "a copy of the starting model" if plan.is_untrained else "worse than the starting model"
         console.print(f"[yellow]Warning:[/] the model of {verbatim(root)} is {what}.", soft_wrap=True)
     if RefreshFolder.is_one(plan.config.root.parent):

@@ -6,15 +6,17 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
 from rayflow.core.options import build
-from rayflow.core.rows import Prompt
+from rayflow.core.rows import Answered, Prompt
 from rayflow.evaluation.constant import best_constant, is_custom
 from rayflow.evaluation.slices import slices_of
 from rayflow.evaluation.unchanged import unchanged_sentence
 from rayflow.evaluation.verdict import Comparison
+from rayflow.evaluation.win_rate import verdict
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.evaluate import EvaluateStage
 from rayflow.pipeline.stages.measure import answered_rows
 from rayflow.sources.dedup import normalized
+from rayflow.sources.holdout import units_of
 from rayflow.storage.artifact import Artifact, each_shard
 
 
@@ -38,6 +40,27 @@ def comparison_of(
         unchanged=unchanged_sentence(reward, answers),
         is_custom=all(is_custom(reward, row) for row in answers),
         constant=best_constant(reward, answers),
+        confidence=stage.options.confidence,
+        num_resamples=stage.options.num_resamples,
+        seed=stage.seed,
+    )
+
+
+def comparison_between(
+    stage: EvaluateStage, policy: Sequence[Answered], other: Sequence[Answered], name: str = ""
+) -> Comparison | None:
+    """Of two models' stored responses under the reward of `stage`; None without a common prompt."""
+    others = {row.prompt_id: row for row in other}
+    pairs = [(row, others[row.prompt_id]) for row in policy if row.prompt_id in others]
+    if not pairs:
+        return None
+    answers, reward = [row for row, _ in pairs], build("reward", stage.reward)
+    return Comparison(
+        name=name,
+        rows=[verdict(*pair) for pair in pairs],
+        units=units_of(answers),
+        slices=slices_of(reward, pairs),
+        is_custom=all(is_custom(reward, row) for row in answers),
         confidence=stage.options.confidence,
         num_resamples=stage.options.num_resamples,
         seed=stage.seed,

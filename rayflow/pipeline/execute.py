@@ -6,7 +6,7 @@ import copy
 import itertools
 import math
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from itertools import pairwise
@@ -54,6 +54,7 @@ class Pipeline:
         on_step: told of the metrics of every optimizer step.
         paid_by: the directory of a finished job whose ledger and budget take this one's requests to endpoints.
         listing: how stages are named on the console.
+        check_budget: raises to stop the run. It is called before each step, and while shards are computed.
     """
 
     def __init__(
@@ -64,7 +65,9 @@ class Pipeline:
         on_step: OnStep = lambda metrics: None,
         paid_by: Place | None = None,
         listing: type[StageListing] = StageListing,
+        check_budget: Callable[[], None] = lambda: None,
     ) -> None:
+        self._check_budget = check_budget
         self._listing = listing(plan, console)
         self._paid_by = paid_by or plan.config.root
         self._on_step = on_step
@@ -84,6 +87,7 @@ class Pipeline:
         only: Collection[str] | None = None,
         retry_failed: bool = False,
         shared: Collection[str] = (),
+        quiet: bool = False,
     ) -> None:
         """Bring every stage to its committed state.
 
@@ -92,6 +96,7 @@ class Pipeline:
             only: leave every stage that is not among these as it is; None runs all.
             retry_failed: try all failed rows again. Those of a stage that has stopped for too many always are.
             shared: stages that are another run's files; their failed rows are retried there.
+            quiet: print no preview, estimate or spending, which an earlier round has shown.
 
         Raises:
             RayflowError: see the stages; what was committed stays, and running again goes on from there.
@@ -103,12 +108,13 @@ class Pipeline:
         code = check_code(plan, force, only)
         code.say(self._console)
         redo = code.redo
-        print_large_source(plan, self._console)
-        print_warnings(preflight(plan, only, redo), self._console)
-        print_reward_inputs(plan, self._console, redo)
+        console = Console(quiet=True) if quiet else self._console
+        print_large_source(plan, console)
+        print_warnings(preflight(plan, only, redo), console)
+        print_reward_inputs(plan, console, redo)
         needed = needs(plan, only, redo)
-        print_needs(plan, needed, self._console)
-        print_planned_calls(plan, self._console, only, redo)
+        print_needs(plan, needed, console)
+        print_planned_calls(plan, console, only, redo)
         with stoppable(), open_run(plan.config):
             self._tell_of_others()
             make_way(plan, redo)
@@ -130,11 +136,11 @@ class Pipeline:
                     self._with_runner.close()
                 finally:
                     self._runner.stop()
+        if self._account is not None:
+            print_spent(plan.config, console)
         self._say_afterwards(code)
 
     def _say_afterwards(self, code: CodeCheck) -> None:
-        if self._account is not None:
-            print_spent(self._plan.config, self._console)
         told = []
         if edits := edits_since(code, self._plan.stages):
             self._runner.release()
@@ -200,6 +206,7 @@ class Pipeline:
             ):  # a new worker would import the edit
                 raise ArtifactError(f"{edits}. Finished work is kept. Run the same command again.")
             if any(stage.pool for stage in todo):
+                self._check_budget()
                 self._start_runner(wanted)
             if todo and isinstance(todo[0], ShardStage):
                 self._run_streams([todo, *self._guests(todo, steps[place + 1 :])])
@@ -217,7 +224,7 @@ class Pipeline:
                 check_before(self._plan, todo[0])
             except StageError as error:
                 scores = self._plan.artifacts.get("score")
-                raise StageError(f"{error} {guard_advice(scores) if scores else ''}".strip()) from None
+                raise type(error)(f"{error} {guard_advice(scores) if scores else ''}".strip()) from None
         made = {stage.name for stage in todo}
         for name in sorted({name for stage in todo for name in stage.inputs} - made):
             self._plan.artifacts[name].manifest()
@@ -242,10 +249,15 @@ class Pipeline:
         limit = plan.config.max_failed_fraction
         start = time.time()
         monitor.check(limit)  # rows that have just failed again: no model is loaded for the rest
+
+        def check() -> None:
+            monitor.check(limit)
+            self._check_budget()
+
         with monitor.running():
             workers, pending = _one_stream(begun)
             if pending:  # none is left where only the stages' own commits are
-                self._runner.run_shards(workers, pending, check=lambda: monitor.check(limit))
+                self._runner.run_shards(workers, pending, check=check)
         monitor.check(limit)
         finishes = [[each.tally.finished for each in stream.counts] for stream in begun]
         added = iter(added_seconds(start, *finishes))

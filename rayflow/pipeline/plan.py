@@ -14,7 +14,7 @@ import itertools
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from functools import cached_property
 from typing import Any
@@ -40,6 +40,7 @@ PARTS = {
         "evaluate",
         "verdict-*",
         "original-verdict-*",
+        "valid-result*",
         "bench-*-result",
         "drift-sample-policy",
         "drift-kl",
@@ -64,12 +65,14 @@ class Plan:
             earlier shards are still in the one before it.
         method: of a run, what the steps follow from; None for the other jobs.
         folders: where stages are stored, if not by their number in the job's directory.
+        pinned: the identities of stored prompts that stay in use although their dataset has changed.
     """
 
     config: RunConfig | RewardConfig | EvaluateConfig | GenerateConfig
     steps: tuple[tuple[Stage, ...], ...]
     method: Method | None = None
     folders: Mapping[str, Place] = field(default_factory=dict)
+    pinned: Mapping[str, dict[str, Any]] = field(default_factory=dict)
 
     def inner(self, steps: Sequence[Step], folder: Place) -> Plan:
         """The plan of further steps that are stored in `folder`, after those stages of this plan that they read."""
@@ -79,7 +82,7 @@ class Plan:
         }
         read = self.needed(name for stage in stages for name in stage.inputs if name not in folders)
         folders |= {name: self.artifacts[name].folder for name in read}
-        return Plan(self.config, (*((self.stages[name],) for name in read), *steps), self.method, folders)
+        return replace(self, steps=(*((self.stages[name],) for name in read), *steps), folders=folders)
 
     @cached_property
     def stages(self) -> dict[str, Stage]:
@@ -135,7 +138,7 @@ class Plan:
         """What each stage is made from: its settings, its models' content, its inputs' fingerprints."""
         found: dict[str, dict[str, Any]] = {}
         for name, stage in self.stages.items():
-            found[name] = {
+            found[name] = self.pinned.get(name) or {
                 **stage.identity(),
                 "models": [model_digest(model) for model in stage.models],
                 "inputs": {source: fingerprint(found[source]) for source in self.inputs(stage)},

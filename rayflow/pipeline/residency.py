@@ -80,7 +80,15 @@ def wants_residents(config: RunConfig, steps: Steps) -> bool:
         return compute.resident_workers
     if compute.runner == "ray" and (_is_cluster(compute) or _resident_gpus(steps) > 1):
         return False
-    return config.rounds.num > 1 or config.train.searches or is_laptop_run(config, steps)
+    return config.rounds.num != 1 or config.train.searches or is_laptop_run(config, steps)
+
+
+def held_gpus(config: RunConfig, steps: Steps) -> float:
+    """The GPUs that resident workers keep for the whole run; 0 without such workers."""
+    if not wants_residents(config, steps) or why_not_resident(config, steps):
+        return 0.0
+    gpus = _resident_gpus(steps)
+    return min(gpus, 1.0) if config.compute.runner == "local" else gpus
 
 
 def _resident_gpus(steps: Steps) -> float:

@@ -20,6 +20,7 @@ from rayflow.pipeline.execute import make_way
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.retry.patch import has_unfinished_retry
+from rayflow.pipeline.rounds.history import ROUND_NAME, read_history
 from rayflow.pipeline.run_dir import open_run, stored_config
 from rayflow.pipeline.user_code.changes import IGNORE_ADVICE, CurrentCode, changes_in_words, check_code
 from rayflow.storage.artifact import COPYING, WHOLE_BY, Artifact, fingerprint
@@ -145,8 +146,9 @@ def reselected(old: Plan, overrides: list[str], name: str | None, console: Conso
             "Specify what to change: --beta, --num-accepted, --pairing, or --set select.kind=..."
         )
     root = old.config.root
-    made = "-".join([old.config.name, *(re.sub(r"[^A-Za-z0-9_-]+", "-", each) for each in changes)])
-    beside = [as_override("runs_dir", root.parent), as_override("name", made)]
+    job = root.parent if ROUND_NAME.fullmatch(root.name) and read_history(root.parent) else root
+    made = "-".join([job.name, *(re.sub(r"[^A-Za-z0-9_-]+", "-", each) for each in changes)])
+    beside = [as_override("runs_dir", job.parent), as_override("name", made)]
     named = [] if name is None else [as_override("name", name)]
     plan = build_run_plan(stored_config(root, RunConfig, [*beside, *overrides, *named]))
     _check_needs_no_model(old, plan)

@@ -6,21 +6,23 @@ import difflib
 import re
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any
 
 from rich.console import Console
 
 from rayflow import __version__
-from rayflow.config import Config, JobConfig, as_override, load_config, override
+from rayflow.config import Config, JobConfig, RunConfig, as_override, load_config, override
 from rayflow.config.interpret import former_readings
 from rayflow.config.job_kinds import RUN, JobKind
 from rayflow.config.load import kind_of_file, read_settings
 from rayflow.core.compatibility import former_defaults
 from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError
+from rayflow.evaluation.verdict import Outcome
 from rayflow.models.resolve import DEMONSTRATION, DEMONSTRATION_ID
 from rayflow.pipeline.data_versions import with_data_versions
+from rayflow.pipeline.rounds.history import ROUND_NAME, read_history, round_folders, round_name
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import PROBE, bucket_lock
 from rayflow.storage.files import read_json, replacing, write_json, writing
@@ -69,8 +71,11 @@ def stored_config(folder: Place, schema: type[Config], overrides: Sequence[str] 
     """
     path = folder / "config.yaml"
     if not path.exists():
-        if (last := last_round(folder)) != folder:
-            raise ArtifactError(f"{folder} holds a multi-round run: specify one round, such as {last}.")
+        if read_history(folder) is not None:
+            raise ArtifactError(
+                f"{folder} holds rounds whose job's settings are not stored, as before rayflow 0.7.0. Name its YAML "
+                "file. After one `rayflow run` with that file, the directory is enough."
+            )
         raise no_job(folder)
     here = folder.absolute()
     place = [as_override("runs_dir", here.parent), as_override("name", here.name)]
@@ -96,7 +101,7 @@ def begun_configs(root: Place) -> list[Place]:
     """The stored configuration of a job's folder, or of each round that was begun; none of a new one."""
     if (own := root / "config.yaml").exists():
         return [own]
-    return sorted(root.glob("round-*/config.yaml"), key=lambda path: int(path.parent.name[6:]))
+    return [path for folder in round_folders(root) if (path := folder / "config.yaml").exists()]
 
 
 def kept_defaults(
@@ -165,26 +170,30 @@ def config_of(given: Place, overrides: Sequence[str], schema: type[Config]) -> C
     return load_config(given, list(overrides), schema)
 
 
-def last_round(folder: Place) -> Place:
-    """The folder itself, or of a run in rounds the last round's.
-
-    Raises:
-        ArtifactError: no run's folder.
-    """
-    begun = begun_configs(folder)
-    return begun[-1].parent if begun else folder
-
-
-def best_round(folder: Place) -> Place:
-    """The last round whose model is better than the one that the run began with; else as `last_round`."""
-    better = [path.parent for path in begun_configs(folder) if stored_choice(path.parent).get("better")]
-    return better[-1] if better else last_round(folder)
-
-
 def stored_choice(folder: Place) -> dict[str, Any]:
     """A run's verdict, as its last report gave it; empty before training."""
     path = folder / "summary.json"
     return (read_json(path).get("choice") or {}) if path.exists() else {}
+
+
+def first_round_config(run: Place) -> RunConfig | None:
+    """Of the job that a round belongs to; None for any other run."""
+    first = run.parent / round_name(1)
+    is_round = ROUND_NAME.fullmatch(run.name) and (first / "config.yaml").exists()
+    return stored_config(first, RunConfig) if is_round else None
+
+
+def harm_of(run: Place) -> str:
+    """The damage that a round's model does, by its job's comparison; "" for any other run."""
+    number = ROUND_NAME.fullmatch(run.name)
+    history = read_history(run.parent) if number else None
+    result = history.results.get(int(number[1])) if number and history else None
+    return result.harm if result else ""
+
+
+def is_worse(run: Place) -> bool:
+    """Whether a run's model is known to do harm: by its verdict, or by the comparison of its rounds."""
+    return stored_choice(run).get("verdict") == Outcome.WORSE or bool(harm_of(run))
 
 
 def _is_just_begun(root: Place) -> bool:
@@ -196,6 +205,11 @@ def store_config(config: JobConfig) -> None:
     """Beside the stages that it made, whole or as it was."""
     with replacing(config.root / "config.yaml") as pending:
         pending.write_text(config.to_yaml(), encoding="utf-8")
+
+
+def locked(root: Place) -> AbstractContextManager[None]:
+    """The lock of a directory that exists, on a disk or in a bucket."""
+    return bucket_lock(root) if isinstance(root, Bucket) else folder_lock(root)
 
 
 @contextmanager
@@ -214,7 +228,7 @@ def open_run(config: JobConfig) -> Iterator[Place]:
         )
     with writing(root):
         root.mkdir(parents=True, exist_ok=True)
-    with bucket_lock(root) if isinstance(root, Bucket) else folder_lock(root):
+    with locked(root):
         if not marker.exists():
             write_json(marker, {"name": config.name, "created": time.time(), "version": __version__})
         read_json(marker)

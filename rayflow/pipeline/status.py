@@ -11,6 +11,8 @@ from typing import Any, Literal
 from rayflow.errors import ArtifactError, RayflowError
 from rayflow.pipeline.progress.status_file import StageStatus, read_lost_nodes, read_progress
 from rayflow.pipeline.progress.status_owner import Owner, is_table, owner_of
+from rayflow.pipeline.rounds.history import FILE as ROUNDS
+from rayflow.pipeline.rounds.history import read_history, result_note, round_folders
 from rayflow.storage.artifact import NUM_OTHER_SPLIT, Artifact, read_stored
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, as_place
@@ -89,6 +91,8 @@ def read_status(directory: Place | str, planned: bool = False) -> Status:
     if is_table(root):
         owner = owner_of(root)
         return _of_parts(root, owner, _IN_TABLE, owner.state == "released" and _is_night_done(root, owner))
+    if (root / ROUNDS).is_file():
+        return _of_rounds(root, planned)
     if (root / "run.json").is_file():
         if (root / "study.json").is_file() or any(root.glob("*/run.json")):
             is_reported = _is_reported(root / "study.json", root.glob("rows/*/*/.lock"))
@@ -116,6 +120,17 @@ def _of_run(root: Place, owner: Owner, planned: bool) -> Status:
         stages = [begun.get(name, StageStatus(name, "pending")) for name in names]
     is_finished = is_reported if names is None else all(each.state == "finished" for each in stages)
     return _status(root, owner, is_finished, stages, lost_node_notes(root, owner))
+
+
+def _of_rounds(root: Place, planned: bool) -> Status:
+    """With the stages of the round that the last command was at."""
+    history, owner = read_history(root), owner_of(root)
+    assert history is not None
+    runs = [run for run in round_folders(root) if (run / "run.json").is_file()]
+    last = _of_run(_latest(runs), owner_of(_latest(runs)), planned) if runs else Status("", "stopped")
+    notes = (*last.notes, result_note(root), history.stop.text if history.stop else "")
+    status = _status(root, owner, history.stop is not None, last.stages, tuple(filter(None, notes)))
+    return replace(status, part=last.directory.rpartition("/")[2])
 
 
 def _of_parts(root: Place, owner: Owner, patterns: Sequence[str], is_finished: bool) -> Status:

@@ -14,7 +14,6 @@ from rayflow.evaluation.verdict import Comparison, ModelVerdict, Outcome, decidi
 from rayflow.pipeline.comparison import comparison_of, seen_prompts
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.run_dir import last_round
 from rayflow.pipeline.stages.measure import MeasureStage, judge_verdicts
 from rayflow.report.benchmarks import BenchmarkSection
 from rayflow.report.verdict import broken_sentence, evidence_lines, fallen_benchmarks
@@ -61,7 +60,7 @@ def evaluation_verdict(plan: Plan, pairs: Pairs, benchmarks: Sequence[BenchmarkS
     assert isinstance(config, EvaluateConfig) and isinstance(stage, MeasureStage)
     seen: set[str] = set()
     if config.policy.run is not None:
-        trained = open_plan(last_round(as_place(config.policy.run).expanduser())).of_all_rounds("prompts")
+        trained = open_plan(as_place(config.policy.run).expanduser()).of_all_rounds("prompts")
         seen = seen_prompts(plan.artifacts["prompts"], [each for each in trained if each.committed])
     comparisons = [comparison_of(each, plan.artifacts, seen, name) for name, each in stage.verdicts.items()]
     # The evaluation of a run lists its training reward last, as "proxy".

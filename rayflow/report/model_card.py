@@ -34,6 +34,7 @@ from rayflow.pipeline.prompt_format import (
     read_prompt_format,
     write_prompt_format,
 )
+from rayflow.pipeline.run_dir import first_round_config
 from rayflow.report.benchmarks import benchmark_sections, benchmarks_markdown
 from rayflow.report.markdown import escape_markdown
 from rayflow.report.page import committed, data_name, model_name, replace_file
@@ -134,7 +135,9 @@ def card(plan: Plan, folder: Place, method: str, scores: str, notes: Sequence[st
 
 
 def _original_model(config: RunConfig | RewardConfig) -> str:
-    """A night's own `model` is that of an earlier night."""
+    """A night's own `model` is that of an earlier night, and a round's that of an earlier round."""
+    if (first := first_round_config(config.root)) is not None:
+        return first.model
     return (config.evaluate.original_model if isinstance(config, RunConfig) else None) or config.model
 
 
@@ -220,7 +223,8 @@ def _data(config: RunConfig | RewardConfig, plan: Plan) -> dict[str, str]:
     trained = plan.artifacts["train"].manifest().extra
     counts = [words.count(trained["num_trained"], "prompt")] if "num_trained" in trained else []
     counts += [words.count(trained["num_pairs"], "pair")] if trained.get("num_pairs") else []
-    return {"Data": f"{data_name(source)} ({', '.join(counts)})" if counts else data_name(source)}
+    in_round = f" in {config.name}" if first_round_config(config.root) else ""
+    return {"Data": f"{data_name(source)} ({', '.join(counts)}{in_round})" if counts else data_name(source)}
 
 
 def _teachers(config: RunConfig | RewardConfig) -> dict[str, str]:

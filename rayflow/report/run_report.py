@@ -139,6 +139,7 @@ class ReportData(JobReport):
         model_path, serve: the trained model's directory, and the command that serves it; "" without a model. A
             worse model gets no command.
         folder: the run's, as a command names it; "" if it is not known.
+        is_validated: whether it is a round that is compared with the others on validation prompts.
     """
 
     method: str
@@ -166,6 +167,7 @@ class ReportData(JobReport):
     folder: str = ""
     model_path: str = ""
     serve: str = ""
+    is_validated: bool = False
 
     @property
     def missing(self) -> tuple[str, ...]:
@@ -246,6 +248,7 @@ def collect(plan: Plan) -> ReportData:
         samples=samples_section(pairs, NUM_SAMPLES, config.seed) if evaluated else None,
         position_bias=tuple(position_biases_of(plan, done)),
         folder=str(config.root),
+        is_validated=config.evaluate.validation is not None,
         model_path=str(model or ""),
         serve=serve_command(model, config.policy_engine) if model and not is_worse else "",
         notes=tuple(found.note for found in shared)
@@ -318,6 +321,8 @@ def _result(data: ReportData, benchmarks: str) -> str:
         return f"Before and after training. {benchmarks}"
     if data.training is None:
         return "Nothing has been trained yet."
+    if data.evaluates_nothing and data.is_validated:
+        return "The model is trained and validated. Only the best round is evaluated, if there is a prompts.evaluation."
     if data.evaluates_nothing:
         return "The model is trained. It was not evaluated, because the run has no prompts.evaluation."
     return "The trained model has not been compared with its baseline yet."

@@ -165,11 +165,13 @@ def verdict_section(
     if "train" not in plan.artifacts or not plan.artifacts["train"].committed:
         return None
     candidates, drift = candidates_of(plan.artifacts["train"]), drift_of(plan.artifacts)
+    extra = plan.artifacts["train"].manifest().extra
     # Against targets, a good model may lose. And a missing stage may be the one that finds the damage.
     pairs = pairs if config.evaluate.baseline == "sft" else ()
     comparisons, opinions, checked = [], [], None
     if pairs and not plan.left() and not plan.skipped:
-        seen = seen_prompts(plan.artifacts["eval-prompts"], plan.of_all_rounds("prompts"))
+        chosen_on = [plan.artifacts["valid-prompts"]] if config.evaluate.validation else []
+        seen = seen_prompts(plan.artifacts["eval-prompts"], [*plan.of_all_rounds("prompts"), *chosen_on])
         pairs = [pair for pair in pairs if pair[0].prompt_id not in seen] or pairs
         for name in (*config.evaluate.rewards, ""):
             comparisons.append(comparison_of(_stage(plan, name), plan.artifacts, seen, name))
@@ -212,7 +214,7 @@ def verdict_section(
         limits_key=config.limits_key,
         candidates=tuple(candidates),
         learning_rate=winner(candidates).learning_rate if candidates else config.train.rates[0],
-        scale=winner(candidates).scale if candidates else 1.0,
+        scale=(winner(candidates).scale if candidates else 1.0) * extra.get("scale", 1.0),
     )
 
 
@@ -318,6 +320,8 @@ def verdict_lead(section: VerdictSection, training_gain: str) -> Iterator[str]:
             yield f"{chosen}{' to keep the limits' if average else ''}."
         else:
             yield f"{chosen}, chosen from {count(len(section.candidates), 'model')} on the validation prompts."
+    elif section.scale < 1:
+        yield f"The update of all rounds was scaled by {section.scale:g}, to keep the drift limit."
 
 
 def _conclusion(opinion: Opinion) -> str:

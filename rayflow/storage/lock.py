@@ -67,6 +67,9 @@ def folder_lock(folder: Path, beat_s: float = BEAT_S) -> Iterator[None]:
         finally:
             with contextlib.suppress(OSError):
                 _write(file, {"released": time.time()})
+            # Closing is not enough: a resident reward's process, forked meanwhile, has the file open too.
+            with contextlib.suppress(OSError):
+                fcntl.flock(file, fcntl.LOCK_UN)
 
 
 def own_record() -> dict[str, Any]:

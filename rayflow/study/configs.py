@@ -80,7 +80,7 @@ class Study:
     def base(self) -> RunConfig:
         """What all rows have in common; also the run that samples and scores for all of them."""
         found = self._load("run", RunConfig, self.config.root, "shared")
-        if found.prompts.evaluation is not None or found.rounds.num > 1:
+        if found.prompts.evaluation is not None or found.rounds.num != 1:
             raise ConfigError(
                 f"{self._path('run')}: a study evaluates its rows itself, and trains each for one round. Remove "
                 "prompts.evaluation and rounds."

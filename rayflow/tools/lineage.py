@@ -18,6 +18,7 @@ import pyarrow.compute as pc
 
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pipeline.plan import SOURCE_PREFIX, stored_stages
+from rayflow.pipeline.rounds.history import result_run, round_folders
 from rayflow.pipeline.run_dir import no_job, stored_choice
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.delta import PreferenceTable
@@ -101,6 +102,11 @@ def trace(folder: Place, text: str) -> dict[str, Any]:
         DataError: no such prompt, candidate or pair.
     """
     path = PairPath.parse(text)
+    # Of a job of rounds: the result if it has the prompt, or else the latest round that has.
+    runs = [result_run(folder), *reversed(round_folders(folder))]
+    folder = next(
+        (run for run in runs[:-1] if stored_stages(run) and _rows(_stages(run), path.prompt)[0]), runs[-1]
+    )
     stages = _stages(folder)
     rows, records = _rows(stages, path.prompt)
     if not rows:

@@ -20,6 +20,8 @@ from rayflow.errors import ArtifactError, ConfigError, ModelError
 from rayflow.models.device_map import bytes_over
 from rayflow.models.resolve import base_of, read_config
 from rayflow.pipeline.plans.stored import open_plan, served_run
+from rayflow.pipeline.rounds.history import say_result
+from rayflow.pipeline.rounds.weights import stored_model
 from rayflow.runtime.hardware import torch_dtype
 from rayflow.storage.paths import Place
 
@@ -56,8 +58,8 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, con
 
     plan = open_plan(served_run(folder))
     trained = plan.artifacts["train"]
-    trained.manifest()
-    adapter = str(trained.folder / "model")
+    adapter = str(stored_model(trained))
+    say_result(folder, console)
     base = base_of(adapter)
     if base is None:
         raise ConfigError(f"{folder} has no adapter to merge. Its fully fine-tuned model is in {adapter}.")

@@ -13,6 +13,7 @@ from rayflow.core import formatting as words
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import CHECKSUMS, damaged_files
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.rounds.weights import DELETED
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.stages.base import ShardStage
 from rayflow.pipeline.stages.prompts import PromptStage
@@ -102,6 +103,8 @@ def _has_model(plan: Plan, artifact: Artifact) -> bool:
     measured lies beside the row's folder then, under its name.
     """
     if not isinstance(plan.stages[artifact.name], TrainStage):
+        return False
+    if (artifact.folder / DELETED).exists():
         return False
     if (artifact.folder / "model" / CHECKSUMS).exists():
         return True

@@ -86,6 +86,14 @@ def _held_out(stages: Mapping[str, StoredStage]) -> list[StageDataset]:
             scores_of(AFTER): f"{part}-score-policy",
         }
 
+    validation = StageDataset(
+        stages, "validation", "Validation", {BEFORE: "Baseline"}, patterns("valid"), "valid-.+"
+    )
+    if "valid-sample-start" in stages:  # a round
+        roles = {PROMPTS: "valid-prompts", VERDICT: "valid-compare-trained|valid-result"}
+        for side, model in ((BEFORE, "start"), (AFTER, "trained")):
+            roles |= {side: f"valid-sample-{model}", scores_of(side): f"valid-score-{model}"}
+        validation = StageDataset(stages, "validation", "Validation", _TRAINED, roles, "valid-.+")
     sides = _TRAINED | ({BEFORE: "Target"} if "eval-encode-target" in stages else {})
     return [
         StageDataset(
@@ -96,7 +104,7 @@ def _held_out(stages: Mapping[str, StoredStage]) -> list[StageDataset]:
             patterns("eval") | {VERDICT: "eval-compare|evaluate"},
             "eval-.+",
         ),
-        StageDataset(stages, "validation", "Validation", {BEFORE: "Baseline"}, patterns("valid"), "valid-.+"),
+        validation,
     ]
 
 

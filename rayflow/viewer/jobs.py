@@ -10,6 +10,8 @@ from typing import Any
 from rayflow.core import formatting as words
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.progress.status_owner import owner_of
+from rayflow.pipeline.rounds.history import result_run
+from rayflow.pipeline.status import read_status
 from rayflow.runtime.threads import ahead
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, names_in, width_of
@@ -86,13 +88,13 @@ def _entry(directory: Place, path: str) -> Entry | None:
     try:
         if (kind := kind_of(job)) is None:
             return None
-        shown = job / rounds_in(job)[-1] if kind == ROUNDS else job
+        shown = result_run(job) if kind == ROUNDS else job
         created = _optional_json(shown / ("refresh.json" if kind == TABLE else "run.json")).get("created")
         summary = _optional_json(shown / "summary.json")
         return Entry(
             path,
             kind,
-            "" if kind == TABLE else state_of(shown),
+            "" if kind == TABLE else read_status(job).state if kind == ROUNDS else state_of(job),
             datetime.fromtimestamp(created, UTC) if created else None,
             summary.get("method") or "",
             _result(kind, summary),

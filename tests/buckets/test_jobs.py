@@ -30,6 +30,7 @@ from rayflow.training.memory import model_size
 from rayflow.training.metrics import read_metrics
 from tests.buckets.conftest import command, command_apart
 from tests.pipeline.helpers import run_data, with_settings
+from tests.pipeline.rounds.scripted import scripted_job
 from tests.refresh.conftest import DAYS, Nightly
 from tests.study.test_study import small
 from tests.test_whole import small_settings
@@ -206,3 +207,17 @@ def test_a_cluster_with_a_bucket_needs_no_shared_disk():
         pod = group["template"]["spec"]
         assert pod["serviceAccountName"] == "runs"
         assert {"name": "RAYFLOW_INSTANCE_CREDENTIALS", "value": "1"} in pod["containers"][0]["env"]
+
+
+@pytest.mark.long
+def test_rounds_in_a_bucket_are_scaled_back_and_keep_only_the_models_that_they_need(
+    bucket, tmp_path, tiny_model
+):
+    settings = scripted_job(tmp_path, tiny_model, 0.2, 0.4, 0.6, 0.9) | {"runs_dir": str(bucket)}
+    changes = {"evaluate.drift": {"max_tokens": 48}, "evaluate.limits.max_drift": 0.002}
+    run = rayflow.run(settings, changes | {"train.learning_rate": 3e-3, "rounds.patience": 1}, quiet=True)
+    assert (run.summary["best_round"], run.summary["stop"]["reason"]) == (3, "drift")
+    kept = [path.parent.parent.parent.name for path in run.folder.glob("round-*/*-train/model/config.json")]
+    assert sorted(kept) == ["round-2", "round-3", "round-4"]
+    assert run.summary["drift"]["kl"] <= 0.002 and (run.model / "model.safetensors").is_file()
+    assert "all intact" in command("verify", run.folder)

@@ -53,7 +53,7 @@ def test_the_evaluation_of_a_run_takes_its_budget(tmp_path: Path) -> None:
     config = RunConfig.model_validate(given)
     config.root.mkdir(parents=True)
     store_config(config)
-    assert evaluation_config(config.root, []).budget == config.budget
+    assert evaluation_config(config.root, []).budget.model_dump() == config.budget.model_dump()
 
 
 def test_a_budget_stops_the_run_and_a_higher_one_resumes_it(

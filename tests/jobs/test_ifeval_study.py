@@ -15,7 +15,7 @@ from rayflow.config import load_config
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.options import build
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.rounds import checked_rounds
+from rayflow.pipeline.rounds.configs import checked_rounds
 from rayflow.rewards.base import scored
 from rayflow.sources.read import read_row
 from tests.public_data import public_file

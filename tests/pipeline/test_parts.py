@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.errors import ArtifactError, ConfigError
@@ -160,14 +159,6 @@ def test_a_part_takes_further_options_of_run(
     assert run_here("select.py", path, *changed) == 1
     assert "--force-stage select" in capsys.readouterr().err
     assert run_here("select.py", path, *changed, "--force-stage", "select") == 0
-
-
-def test_parts_are_of_one_round(settings: dict) -> None:
-    from rich.console import Console
-
-    config = RunConfig.model_validate({**settings, "rounds": {"num": 2}})
-    with pytest.raises(ConfigError, match="work on one round"):
-        job.run(config, Console(), only="score")
 
 
 def test_a_part_whose_input_is_missing_starts_nothing(config: RunConfig) -> None:

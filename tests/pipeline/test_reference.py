@@ -21,7 +21,7 @@ from rayflow.engines.transformers import TransformersEngine
 from rayflow.models.loading import load_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.rounds import round_config
+from rayflow.pipeline.rounds.configs import round_config
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.reference import PairedTokens, ReferenceStage, SampledTokens
 from rayflow.pipeline.stages.train import _group

@@ -20,7 +20,7 @@ from rayflow.pipeline import residency
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.residency import why_not_resident
-from rayflow.pipeline.rounds import checked_rounds
+from rayflow.pipeline.rounds.configs import checked_rounds
 from rayflow.pipeline.runners import resident
 from rayflow.pipeline.stages.score import ScoreStage
 from rayflow.training.options import TrainOptions

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 from pathlib import Path
 from typing import Any
 
@@ -11,10 +12,10 @@ from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig, load_config
-from rayflow.errors import ArtifactError, ConfigError
+from rayflow.errors import ConfigError
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.rounds import round_config, round_configs
+from rayflow.pipeline.rounds.configs import checked_rounds, round_config
 from rayflow.storage.files import read_json
 from tests.pipeline.helpers import tables
 
@@ -67,7 +68,7 @@ def test_each_round_starts_from_the_policy_of_the_one_before(finished: tuple, ti
     assert second.evaluate.baseline_model == tiny_model
     summary = read_json(root / "summary.json")
     assert [each["round"] for each in summary["rounds"]] == [1, 2]
-    assert "round 2: win rate" in text
+    assert re.search(r"round 2: reward [\d.]+, win rate", text)
 
 
 def test_the_reference_may_stay_the_original(settings: dict, tiny_model: str) -> None:
@@ -88,7 +89,7 @@ def test_a_round_without_resampling_learns_from_the_same_files(settings: dict) -
 def test_a_second_call_computes_nothing(finished: tuple) -> None:
     root, _, settings = finished
     before = {path: path.stat().st_mtime_ns for path in root.rglob("manifest.json")}
-    assert len(before) == 2 * 18
+    assert len(list(root.glob("round-*/*/manifest.json"))) == 2 * 18
     run(settings)
     assert {path: path.stat().st_mtime_ns for path in root.rglob("manifest.json")} == before
 
@@ -166,7 +167,7 @@ def test_the_samplers_log_probs_are_refused_where_a_later_reference_is_another_p
     settings["sample"] = {**settings["sample"], "model": sampler and settings["model"]}
     if refused is None:
         # The configurations of all rounds are made, and checked, before anything is trained.
-        made = list(round_configs(RunConfig.model_validate(settings)))
+        made = checked_rounds(RunConfig.model_validate(settings))
         assert [each.reference.source for each in made] == ["sampler"] * settings["rounds"]["num"]
         return
     with pytest.raises(ValueError, match=refused):
@@ -197,10 +198,9 @@ def test_each_round_draws_with_numbers_of_its_own(settings: dict) -> None:
 
 
 @pytest.mark.long
-def test_commands_on_a_run_in_rounds_name_one_of_them(finished: tuple) -> None:
+def test_the_directory_of_rounds_opens_as_its_best_round(finished: tuple) -> None:
     root, *_ = finished
-    with pytest.raises(ArtifactError, match="holds a multi-round run: specify one round, such as .*round-2"):
-        open_plan(root)
+    assert open_plan(root).config.name == f"round-{read_json(root / 'summary.json')['best_round']}"
 
 
 def test_a_new_selection_has_the_baseline_s_answers_already(settings: dict) -> None:

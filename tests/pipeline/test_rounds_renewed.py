@@ -12,6 +12,8 @@ from rich.console import Console
 from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import ArtifactError
+from rayflow.pipeline.rounds import job_dir
+from rayflow.pipeline.rounds.renewal import renew
 from rayflow.storage.files import read_json
 
 
@@ -32,6 +34,12 @@ def run(settings: dict, *force: str, **rounds: Any) -> tuple[Path, str]:
     text = io.StringIO()
     job.run(config, Console(file=text, width=300), force)
     return config.root, text.getvalue()
+
+
+def stops_before_round_2(plan, *arguments) -> None:
+    if plan.config.name == "round-2":
+        raise KeyboardInterrupt
+    renew(plan, *arguments)
 
 
 def made(root: Path) -> dict[str, float]:
@@ -67,7 +75,8 @@ def test_a_round_whose_policy_was_trained_anew_draws_from_the_new_one(settings: 
     assert anew(root, before) == {"round-1/07-train", *ROUND_2}
     assert "Recomputed, because an earlier round has changed: sample, score" in text
     before = made(root)
-    assert run(faster)[1].count("stored") == len(before) and anew(root, before) == set()
+    run(faster)
+    assert made(root) == before
 
 
 @pytest.mark.long
@@ -79,7 +88,7 @@ def test_a_call_that_was_killed_between_two_rounds_is_gone_on_with(
     for again in ((), ("train",)):
         before, changed = made(root), faster if not again else settings
         with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-            patch.setattr(job, "renew", lambda *_: (_ for _ in ()).throw(KeyboardInterrupt()))
+            patch.setattr(job_dir, "renew", stops_before_round_2)
             run(changed, "train")
         assert anew(root, before) == {"round-1/07-train"}
         run(changed, *again)
@@ -95,7 +104,7 @@ def test_rounds_that_share_samples_share_those_that_were_made_anew(
     again = {**settings, "reward": {"kind": "rule", "function": "tests.refresh.engines:gloomy"}}
     before = made(root)
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr(job, "renew", lambda *_: (_ for _ in ()).throw(KeyboardInterrupt()))
+        patch.setattr(job_dir, "renew", stops_before_round_2)
         run(again, "score", resample=False)
     run(again, resample=False)
     assert {name for name in ROUND_2 if name not in anew(root, before)} == {"round-2/02-sample"}

@@ -128,16 +128,15 @@ def test_a_copy_of_the_start_is_neither_evaluated_nor_called_trained(run):
 
 def test_a_round_that_adds_nothing_keeps_the_gain_of_the_one_before(run):
     summary, said = run(lambda i, trained: str(i * bool(trained)), SEARCH | {"rounds.num": 2})
-    assert (summary["choice"]["better"], summary["choice"]["learning_rate"]) == (True, None)
-    assert (
-        "round 2: win rate 100.0%, verdict: better" in said and "The trained model is better" in published()
-    )
+    second = summary["rounds"][1]["choice"]
+    assert (summary["best_round"], second["better"], second["learning_rate"]) == (1, True, None)
+    assert "round 2: reward 1, win rate 100.0%" in said and "The trained model is better" in published()
 
 
-def test_the_last_better_round_is_published(run):
+def test_the_best_round_is_published(run):
     _, said = run(lambda i, trained: str(i * ("round-1" in trained if trained else i % 2)), {"rounds.num": 2})
-    assert "verdict: worse" in said and "round-1: it is the last round with a better model" in said
-    assert "This is round-1" in published()
+    assert "Discarded." in said and "Round 1 is the best of 2 rounds" in said
+    assert "round-1, the best of 2 finished rounds" in " ".join(published().split())
 
 
 def test_a_limit_is_lifted_without_training_again(run):

@@ -18,7 +18,7 @@ from rayflow.errors import ArtifactError
 from rayflow.pairing.first_round import FirstRound
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.rounds import round_configs
+from rayflow.pipeline.rounds.configs import round_config
 from rayflow.pipeline.stages.base import StageContext
 from rayflow.report.page import model_name, timing_of, title_of
 from rayflow.report.training import training_section
@@ -154,7 +154,8 @@ def test_a_model_that_was_trained_here_is_called_by_its_run(place: str, name: st
 
 
 def test_only_a_first_round_starts_from_its_baseline(settings: dict[str, Any]) -> None:
-    first, second = round_configs(RunConfig.model_validate({**settings, "rounds": {"num": 2}}))
+    config = RunConfig.model_validate({**settings, "rounds": {"num": 2}})
+    first, second = round_config(config, 1, config.model), round_config(config, 2, "round-1/07-train/model")
     assert is_start(first) and not is_start(second)
     for evaluate, expected in (({"baseline_model": "fake"}, True), ({"baseline_model": "other"}, False)):
         assert is_start(RunConfig.model_validate({**settings, "evaluate": evaluate})) is expected

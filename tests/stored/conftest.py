@@ -21,7 +21,6 @@ from typer.testing import CliRunner
 
 from rayflow.cli.app import app
 from rayflow.pipeline.plans.stored import open_any
-from rayflow.pipeline.run_dir import last_round
 from rayflow.storage.lock import folder_lock
 from tests.pipeline.helpers import tables
 from tests.stored.make import MADE_IN
@@ -61,7 +60,7 @@ class User:
 
     def rows(self, run: str) -> dict[str, list[dict[str, Any]]]:
         """What each finished stage of a run holds."""
-        plan = open_any(last_round(self.folder / run))
+        plan = open_any(self.folder / run)
         finished = {name: artifact for name, artifact in plan.artifacts.items() if artifact.committed}
         return tables(SimpleNamespace(artifacts=finished))
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+import rayflow
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.delta import PreferenceTable
 from tests.stored.conftest import User
@@ -81,7 +82,15 @@ def test_a_finished_job_is_run_again_and_nothing_is_made(user: User) -> None:
 
 
 def test_rounds_are_run_again_and_nothing_is_made(user: User) -> None:
-    assert_all_stored(user.calls("run", "rounds.yaml"), Path("runs/rounds/round-2"))
+    def finished():
+        return {path: path.read_bytes() for path in Path("runs/rounds").glob("round-*/*/manifest.json")}
+
+    before, model = finished(), rayflow.open("runs/rounds").model
+    user.calls("report", "runs/rounds")
+    user.calls("run", "rounds.yaml")
+    user.calls("run", "runs/rounds")
+    assert finished() == before != {} and rayflow.open("runs/rounds").model == model
+    assert user.json("runs/rounds/summary.json")["stop"]["reason"] == "num"
 
 
 def test_a_run_is_looked_into(user: User) -> None:

@@ -39,7 +39,8 @@ def test_every_job_and_tab_opens_without_its_plug_ins(stored, serve):
         waiting += {html.unescape(each) for each in found} - {*seen, *waiting}
     jobs = {f"/{path.parent.relative_to(stored)}/" for path in stored.rglob("run.json")}
     assert jobs <= seen.keys() and "parts" not in sys.modules
-    assert all(ids_on(seen[job]) for job in jobs - {"/study/"})
+    erased = {f"/{path.parent.relative_to(stored)}/" for path in stored.rglob("erased.json")}
+    assert all(ids_on(seen[job]) for job in jobs - {"/study/", *erased})
     assert "Win rate" in seen["/finished/?tab=held-out"] and "chosen over" in seen["/reward/?tab=held-out"]
     index = text_of(seen["/"])
     assert re.search(r"rounds rejection [^()]*(\([^()]*\)[^()]*?)+ rounds finished", index)

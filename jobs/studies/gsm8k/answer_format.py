@@ -14,7 +14,6 @@ from rayflow.core.rows import Responses
 from rayflow.core.stats import bootstrap_mean
 from rayflow.errors import RayflowError
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.run_dir import last_round
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.rewards.base import scored
 from rayflow.rewards.verifiers.math import MathVerifier
@@ -22,7 +21,7 @@ from rayflow.rewards.verifiers.math_extraction import find_answer
 
 
 def responses(run: Path, side: str) -> list[Responses]:
-    artifacts = open_plan(last_round(run)).artifacts
+    artifacts = open_plan(run).artifacts
     if "bench-gsm8k-prompts" not in artifacts:
         raise SystemExit(f"{run} has no benchmark gsm8k. Add it to evaluate.benchmarks.")
     stages = [artifacts["bench-gsm8k-prompts"], artifacts[f"bench-gsm8k-sample-{side}"]]

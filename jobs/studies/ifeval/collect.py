@@ -17,13 +17,12 @@ from typing import Any
 from rayflow.core.rows import Responses
 from rayflow.errors import RayflowError
 from rayflow.pipeline.plans.stored import open_any
-from rayflow.pipeline.run_dir import last_round
 from rayflow.pipeline.stages.base import read_rows
 
 
 def responses(run: Path, side: str, model: str) -> Iterator[dict[str, Any]]:
     """One row for each question. `side` is "baseline" or "policy"."""
-    artifacts = open_any(last_round(run)).artifacts
+    artifacts = open_any(run).artifacts
     if "bench-ifeval-prompts" not in artifacts:
         raise SystemExit(f"{run} has no benchmark ifeval. Add it to evaluate.benchmarks.")
     stages = [artifacts["bench-ifeval-prompts"], artifacts[f"bench-ifeval-sample-{side}"]]

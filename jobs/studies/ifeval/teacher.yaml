@@ -23,6 +23,7 @@ evaluate:
 
 rounds:
   num: 2
+  on_harm: continue    # round 1 passes the drift limit on purpose
   overrides:
     # SFT on a teacher's right responses. The policy never meets many of the constraints by itself.
     - prompts.train_range: [0, 3000]

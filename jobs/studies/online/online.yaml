@@ -15,6 +15,6 @@ select: {kind: "jobs.studies.online.plugins:Mixed", num_accepted: 1, shortfall: 
 pair: none
 reference: {source: sampler, precision: float32}
 train: {loss: "jobs.studies.online.plugins:Topr", learning_rate: 4.0e-5, batch_size: 4, precision: float32, checkpoint_every_steps: 0}
-rounds: {num: 3, prompts_per_round: 42}
+rounds: {num: 3, prompts_per_round: 42, on_harm: continue}
 evaluate: {temperature: 0}
 compute: {runner: local, shard_size: 48, sample: {in_flight: 48}}

@@ -49,7 +49,7 @@ def print_needs(plan: Plan, found: list[Need], console: Console) -> None:
             console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
     for told in (*_warnings(found), *gpus_at_once(plan, [need.stage for need in found]), *unused_gpus(plan)):
         console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True, highlight=False)
-    _warn_of_disk(plan, sum(need.disk for need in found), console)
+    warn_of_disk(plan, sum(need.disk for need in found), console)
 
 
 def describe_search(plan: Plan) -> str:
@@ -100,6 +100,16 @@ def _clock_hours(step: list[Need]) -> float:
     return max(together, *(need.clock_hours or 0 for need in step))
 
 
+def gpu_hours_of(found: list[Need]) -> float:
+    """Of all these stages; 0 where nothing is known."""
+    return sum(need.hours or 0 for need in found)
+
+
+def wall_hours_of(found: list[Need]) -> float:
+    """The same in wall-clock time."""
+    return sum(map(_clock_hours, _steps(found)))
+
+
 def _print_table(plan: Plan, found: list[Need], console: Console) -> None:
     table = Table(box=None, pad_edge=False)
     for heading in ("estimate", "GPUs", "memory per GPU", "disk", "GPU hours", "clock hours"):
@@ -110,8 +120,7 @@ def _print_table(plan: Plan, found: list[Need], console: Console) -> None:
     console.print(table)
     kinds = sorted({need.gpu.name for need in found if need.gpu and need.hours is not None})
     if kinds:
-        total = _rounded(sum(need.hours or 0 for need in found))
-        clock = _rounded(sum(map(_clock_hours, _steps(found))))
+        total, clock = rounded_hours(gpu_hours_of(found)), rounded_hours(wall_hours_of(found))
         told = (
             f"GPU hours: {total} in total, {clock} of wall-clock time, estimated from the published speed of "
             f"{' and '.join(kinds)}."
@@ -120,7 +129,7 @@ def _print_table(plan: Plan, found: list[Need], console: Console) -> None:
             held = held_gpu_hours(
                 plan, {need.stage: need.clock_hours or 0 for need in found}, search_steps(plan)
             )
-            told += f" With startup and idle time, nodes are held for {_rounded(held)} GPU hours."
+            told += f" With startup and idle time, nodes are held for {rounded_hours(held)} GPU hours."
         console.print(told, soft_wrap=True, highlight=False)
     samplers = [need for need in found if need.sampler]
     for need in samplers:
@@ -139,14 +148,14 @@ def _cells(need: Need) -> Iterator[str]:
     of = f" of {need.gpu.memory / GIB:.0f}" if need.gpu else ""
     yield f"{need.likely / GIB:.0f}{of} GiB" if need.gpus else ""
     yield memory(need.disk) if need.disk >= GIB else ""
-    yield from ("" if hours is None else _rounded(hours) for hours in (need.hours, need.clock_hours))
+    yield from ("" if hours is None else rounded_hours(hours) for hours in (need.hours, need.clock_hours))
 
 
-def _rounded(hours: float) -> str:
+def rounded_hours(hours: float) -> str:
     return "under 1" if hours < 1 else rounded(hours)
 
 
-def _warn_of_disk(plan: Plan, wanted: float, console: Console) -> None:
+def warn_of_disk(plan: Plan, wanted: float, console: Console) -> None:
     place = plan.config.root
     if isinstance(place, Bucket):
         return

@@ -85,9 +85,10 @@ def _number(plan: Plan, name: str) -> str:
     return plan.artifacts[name].folder.name.split("-", 1)[0]
 
 
-def say_first_of(num_rounds: int, console: Console) -> None:
+def say_first_of(num_rounds: int | str, console: Console) -> None:
     """What a dry run of several rounds begins with: whose plan is shown."""
-    told = f"Round 1 of {num_rounds}. The others were checked too, and each starts from the policy before it."
+    of = "" if num_rounds == "auto" else f" of {num_rounds}"
+    told = f"Round 1{of}. The others were checked too, and each starts from the policy before it."
     console.print(told, soft_wrap=True, highlight=False)
 
 

@@ -115,7 +115,7 @@ def _check_run(config: RunConfig, method: Method) -> None:
     for model in set(filter(None, others)):
         check_model_folder(resolve_model(model))
     check_tokens(config)
-    is_compared = config.prompts.evaluation is not None or config.train.choose is not None
+    is_compared = config.prompts.evaluation or config.train.choose or config.evaluate.validation
     if config.reward is not None and is_compared:
         check_compares(build("reward", config.reward), "reward")
     for name, options in config.evaluate.rewards.items():

@@ -141,7 +141,13 @@ def _source_rows(plan: Plan, stage: Stage) -> int | None:
         seen = surveyed(stage)
     except DataError:  # a study has still to write it
         return None
-    return seen.num_usable if seen.is_whole else num_rows(stage.source)
+    if seen.is_whole:
+        return seen.num_usable
+    total = num_rows(stage.source)
+    if stage.span is None:
+        return total
+    start, stop = stage.span
+    return min(stop, total or stop) - start
 
 
 def num_rows(source: PromptSource) -> int | None:

@@ -35,11 +35,13 @@ def unread_settings(config: RunConfig) -> list[str]:
     `right_wrong_warnings` follow.
     """
     told, method = [], Method(config)
-    if config.prompts.validation is not None and config.train.choose is None:
+    compares_rounds = config.rounds.num == "auto" or (config.rounds.num != 1 and config.prompts.validation)
+    is_validated = compares_rounds or config.evaluate.validation
+    if config.prompts.validation is not None and config.train.choose is None and not is_validated:
         told.append(
-            "prompts.validation is used only by train.choose: set it too, or remove prompts.validation."
+            "prompts.validation is used only by train.choose and rounds: set one, or remove prompts.validation."
         )
-    if config.prompts.evaluation is None:
+    if config.prompts.evaluation is None and not is_validated:
         read = {"engine", "rewards"} if config.train.choose else set()
         read |= {"temperature"} if config.train.searches else set()
         read |= {"engine", "drift"} if config.train.stay_close or config.train.searches else set()
@@ -54,6 +56,9 @@ def unread_settings(config: RunConfig) -> list[str]:
     applies_to_one_round = config.rounds.overrides or config.rounds.prompts_per_round
     if config.rounds != RoundOptions() and config.rounds.num == 1 and not applies_to_one_round:
         told.append("There is one round: the rounds block has no effect. Set rounds.num, or remove it.")
+    pools = [pool for _, pool in config.compute if isinstance(pool, PoolOptions)]
+    if config.budget and config.budget.gpu_hours and not any(pool.num_gpus for pool in pools):
+        told.append("budget.gpu_hours bounds nothing, because no pool has num_gpus. Set budget.hours.")
     told += [
         *_of_one_process(config),
         *_of_pairs(config, method),

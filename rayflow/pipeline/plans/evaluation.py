@@ -22,7 +22,9 @@ from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import steps_of
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.run_dir import config_of, job_of, last_round, stored_config
+from rayflow.pipeline.rounds.history import result_run
+from rayflow.pipeline.rounds.weights import stored_model
+from rayflow.pipeline.run_dir import config_of, job_of, stored_config
 from rayflow.pipeline.stages.base import Step
 from rayflow.pipeline.stages.benchmark import TrainingData
 from rayflow.pipeline.stages.encode import EncodeStage, GivenStage
@@ -69,7 +71,7 @@ def _training_data(policy: SideOptions) -> TrainingData | None:
     """The stored prompts of the run that trained the policy; None for a model from elsewhere."""
     if policy.run is None:
         return None
-    run = build_run_plan(stored_config(last_round(as_place(policy.run).expanduser()), RunConfig))
+    run = build_run_plan(stored_config(result_run(as_place(policy.run).expanduser()), RunConfig))
     stage, artifact = run.stages["prompts"], run.artifacts["prompts"]
     assert isinstance(stage, PromptStage)
     return TrainingData(stage.writes, artifact) if artifact.committed else None
@@ -134,11 +136,11 @@ def trained_by(folder: Place) -> Place:
     Raises:
         ArtifactError: no run's folder, or it has not trained yet.
     """
-    folder = last_round(folder)
+    folder = result_run(folder)
     artifact = build_run_plan(stored_config(folder, RunConfig)).artifacts["train"]
     if not artifact.committed:
         raise ArtifactError(f"The run {folder} has not finished its training. Finish it first: rayflow run.")
-    return artifact.folder / "model"
+    return stored_model(artifact)
 
 
 def _side(config: EvaluateConfig, name: str) -> Side:
@@ -294,9 +296,9 @@ def evaluation_config(given: Place, overrides: list[str]) -> EvaluateConfig:
 
 
 def evaluation_of_run(folder: Place) -> dict[str, Any]:
-    """What a run says of its own evaluation; a run in rounds is evaluated after the last one."""
-    last = last_round(folder)
-    run = stored_config(last, RunConfig)
+    """What a run says of its own evaluation; of rounds, the best one is evaluated."""
+    best = result_run(folder)
+    run = stored_config(best, RunConfig)
     stored = run.model_dump(mode="json")
     sampling = run.evaluate.sampling(run.sample).model_dump(mode="json")
     settings: dict[str, Any] = {
@@ -304,7 +306,7 @@ def evaluation_of_run(folder: Place) -> dict[str, Any]:
         "runs_dir": str(folder.absolute().parent),
         "seed": run.seed,
         "model": run.evaluate.baseline_model or run.model,
-        "policy": {"run": str(last.absolute())},
+        "policy": {"run": str(best.absolute())},
         "baseline": run.evaluate.baseline,
         "chat": stored["chat"],
         "sample": {**sampling, "engine": run.policy_engine.model_dump(mode="json")},

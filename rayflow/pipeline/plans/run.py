@@ -70,15 +70,24 @@ def build_run_plan(config: RunConfig) -> Plan:
         *(("reference",) if wanted.reference else ()),
     )
     steps += _training(config, inputs)
-    if config.prompts.evaluation is not None or config.evaluate.benchmarks or config.measures_drift:
+    is_compared = config.prompts.evaluation or config.evaluate.validation or config.evaluate.benchmarks
+    if is_compared or config.measures_drift:
         trained = Plan(config, tuple(steps)).artifacts["train"].folder / "model"
-        later = [] if config.prompts.evaluation is None else _evaluation(config, trained)
-        later += benchmark_steps(config, trained)
-        if config.measures_drift:
-            later += [] if config.train.searches else start_steps(config)
-            later += policy_steps(config, str(trained), ("train",))
-        steps += on_trainer_nodes(config.compute, later)
+        steps += on_trainer_nodes(config.compute, _after_training(config, trained))
     return Plan(config, tuple(steps), method)
+
+
+def _after_training(config: RunConfig, trained: Place) -> list[Step]:
+    evaluation = [] if config.prompts.evaluation is None else _evaluation(config, trained)
+    evaluation += benchmark_steps(config, trained)
+    drift: list[Step] = []
+    if config.measures_drift:
+        drift += [] if config.train.searches else start_steps(config)
+        drift += policy_steps(config, str(trained), ("train",))
+    if config.evaluate.validation is None:
+        return [*evaluation, *drift]
+    # Only the best round is evaluated, afterwards. Its other stages keep their numbers then.
+    return [*drift, *_validation_of_trained(config, trained), *evaluation]
 
 
 def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
@@ -223,17 +232,42 @@ def _baseline(
 def _validation(config: RunConfig) -> list[Step]:
     """The baseline's answers to the validation prompts, scored where they are compared by their scores."""
     assert config.train.choose is not None
-    source, size = config.prompts.validation, config.compute.shard_size
-    prompts: Stage = SetAsideStage(
-        name="valid-prompts",
-        inputs=("prompts",),
-        shard_size=size,
-        reader_version=config.prompts.train.reader_version,
-    )
-    if source is not None:
-        prompts = PromptStage(name="valid-prompts", source=source, shard_size=size)
-    side = config.train.choose.baseline
+    prompts, side = _validation_prompts(config), config.train.choose.baseline
     return [(prompts,), _baseline(config, config.rewards[0], "valid", side, validation_sampling(config))]
+
+
+def _validation_prompts(config: RunConfig) -> Stage:
+    source, size, options = config.prompts.validation, config.compute.shard_size, config.evaluate.validation
+    if source is None:
+        version = config.prompts.train.reader_version
+        return SetAsideStage(
+            name="valid-prompts", inputs=("prompts",), shard_size=size, reader_version=version
+        )
+    span = None if options is None else (0, options.num_prompts)
+    return PromptStage(name="valid-prompts", source=source, shard_size=size, span=span)
+
+
+def _validation_of_trained(config: RunConfig, trained: Place) -> list[Step]:
+    """The starting model and the trained one on the validation prompts, under every reward."""
+    assert config.evaluate.validation is not None and config.reward is not None
+    prompts = "valid-prompts"
+    sampling = config.evaluate.sampling(config.sample, config.evaluate.validation.num_samples)
+    model = resolve_model(config.evaluate.baseline_model or config.model)
+    start = sample_stage(config, "valid-sample-start", (prompts,), model, sampling, "baseline")
+    policy = sample_stage(
+        config, "valid-sample-trained", (prompts, "train"), str(trained), sampling, "policy"
+    )
+    steps: list[Step] = [] if config.train.validates else [(_validation_prompts(config),)]
+    for name, reward in {"": config.reward, **config.evaluate.rewards}.items():
+        suffix = f"-{name}" if name else ""
+        sides = [
+            _scored(config, reward, start, f"valid-score-start{suffix}", prompts),
+            _scored(config, reward, policy, f"valid-score-trained{suffix}", prompts),
+        ]
+        steps += [side[1:] for side in sides if side[1:]] if name else sides
+        names = (_names(prompts, side) for side in sides)
+        steps += _verdict(config, reward, f"valid-result{suffix}", f"valid-compare-trained{suffix}", *names)
+    return steps
 
 
 def _evaluation(config: RunConfig, trained: Place) -> list[Step]:
@@ -539,7 +573,7 @@ def sample_stage(
         model=model,
         engine_options=with_head_dtype(config, config.policy_engine),
         sampling=sampling,
-        seed=sampling_seed_of(config),
+        seed=sampling_seed_of(config) if config.evaluate.seed is None else config.evaluate.seed,
         pool=config.compute.sample,
         model_is_input="train" in inputs,
         side=side,

@@ -5,17 +5,19 @@ from __future__ import annotations
 from rayflow.config.job_kinds import RUN, JobKind
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.rounds.history import result_run
 from rayflow.pipeline.run_dir import job_of, stored_config
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, as_place
 
 
 def open_any(folder: Place) -> Plan:
-    """The plan of a stored run, reward model's training or evaluation.
+    """The plan of a stored run, reward model's training or evaluation. For rounds, that of `result_run`.
 
     Raises:
         ArtifactError: not the folder of one.
     """
+    folder = result_run(folder)
     kind = job_of(folder)
     if kind.plan_name is None:
         raise _not_read(folder, kind)

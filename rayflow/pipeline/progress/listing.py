@@ -51,6 +51,15 @@ class StageListing:
         self._console.print(f"{mark} {name} {', '.join(details)}", highlight=False, soft_wrap=True)
 
 
+class RoundListing(StageListing):
+    """For rounds, which get one line each: only the stages in which rows have just failed."""
+
+    def finished(self, manifest: Manifest, was_stored: bool) -> None:
+        has_failures = manifest.num_failed > manifest.extra.get(NUM_OTHER_SPLIT, 0)
+        if has_failures and not was_stored:
+            super().finished(manifest, was_stored)
+
+
 class PartListing(StageListing):
     """For the demo: one line for each part that `--until` names, when its last stage has finished."""
 

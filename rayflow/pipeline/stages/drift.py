@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from rayflow.core.rows import Row, SampledResponses, StartResponse, SummedKl, Tokens, TopLogprobs
+from rayflow.core.schema import view
 from rayflow.evaluation.drift import Drift, drift
 from rayflow.models.loading import Precision
 from rayflow.pipeline.stages.base import Resources, ShardStage, read_rows
@@ -99,6 +100,15 @@ class KlStage(TopLogprobsStage):
     def _one(self, row: StartResponse) -> SummedKl:
         nats = self.get_scorer().summed_kl(row)
         return SummedKl(prompt_id=row.prompt_id, nats=max(0.0, nats))
+
+
+def mean_kl(artifacts: Mapping[str, Artifact]) -> float | None:
+    """`Drift.kl`, which is known before the trained model has generated anything; None until it is measured."""
+    if POLICY_KL not in artifacts or not artifacts[POLICY_KL].committed:
+        return None
+    sources = [artifacts[START_SAMPLE], artifacts[POLICY_KL]]
+    rows = [row for index in each_shard(sources) for row in read_rows(sources, index, view(Tokens, SummedKl))]
+    return sum(row.nats for row in rows) / sum(len(row.token_ids[0]) for row in rows) if rows else None
 
 
 def drift_of(artifacts: Mapping[str, Artifact]) -> Drift | None:

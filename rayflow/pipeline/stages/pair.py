@@ -28,7 +28,7 @@ from rayflow.core.rows import (
 from rayflow.core.schema import view
 from rayflow.core.seeds import rng
 from rayflow.core.stats import logit
-from rayflow.errors import DataError, RewardError, StageError
+from rayflow.errors import DataError, NothingToLearnError, RewardError
 from rayflow.pairing.base import Prefer, ResponseInfo, pairing_needs
 from rayflow.pairing.labels import by_reward, without_poor_ties
 from rayflow.pairing.limits import PairLimits
@@ -186,7 +186,7 @@ class PairStage(ShardStage):
             return
         shards = (artifact.shards.read(index, ("pairs",)) for index in range(artifact.num_shards))
         if not any(len(pairs) for shard in shards for pairs in shard["pairs"].to_pylist()):
-            raise StageError(f"{self._why_no_pairs()} Nothing after {artifact.folder} was computed.")
+            raise NothingToLearnError(f"{self._why_no_pairs()} Nothing after {artifact.folder} was computed.")
 
     def _why_no_pairs(self) -> str:
         if self.scores_at is None:

@@ -29,7 +29,7 @@ from rayflow.core.rows import (
 )
 from rayflow.core.schema import flat, view
 from rayflow.core.seeds import derive, rng
-from rayflow.errors import DataError, RewardError, StageError
+from rayflow.errors import DataError, NothingToLearnError, RewardError
 from rayflow.pipeline.stages.base import (
     ShardStage,
     StageContext,
@@ -236,7 +236,7 @@ class SelectStage(ShardStage):
             needed = (
                 "is right" if self._min_reward is None else f"reaches select.min_reward={self._min_reward:g}"
             )
-            raise StageError(
+            raise NothingToLearnError(
                 f"Nothing was accepted for any of the {num_prompts:,} prompts: no selected response {needed}. "
                 f"{ALL_WRONG_ADVICE}"
             )

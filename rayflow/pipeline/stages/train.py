@@ -19,7 +19,7 @@ from rayflow.core.formatting import verbatim
 from rayflow.core.options import build
 from rayflow.core.rows import EncodedTarget, Endings, Row, Scores, StartResponse, never_answered
 from rayflow.core.schema import view
-from rayflow.errors import DataError, StageError
+from rayflow.errors import DataError, NothingToLearnError
 from rayflow.losses.base import Needs, needs
 from rayflow.models.loading import ranker_form
 from rayflow.models.prefix_sharing import why_not_shared
@@ -137,7 +137,7 @@ class TrainStage(WholeStage):
         lengths = GroupFile(groups).lengths()
         units = units_of(loss, lengths)
         if not units.sum():
-            raise StageError(_NOTHING_TO_TRAIN_ON[loss.unit])
+            raise NothingToLearnError(_NOTHING_TO_TRAIN_ON[loss.unit])
         if self.warning is not None and (warning := self.warning(context.artifacts)):
             context.console.print(f"[yellow]{verbatim(warning)}[/]", soft_wrap=True, highlight=False)
         judge = None

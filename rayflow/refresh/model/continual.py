@@ -21,11 +21,11 @@ from rayflow.refresh.history import ModelResult
 from rayflow.refresh.model.gate import read_models
 from rayflow.refresh.model.replay import TrainingRows, ids_by_version, new_and_replayed
 from rayflow.refresh.model.serving import INITIAL, Pointer, is_new_base
-from rayflow.refresh.model.tuning import next_tuning
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.storage.artifact import fingerprint
 from rayflow.training.options import ChoiceOptions
 from rayflow.training.search import rate_text
+from rayflow.training.tuning import next_tuning
 
 MIN_VALIDATION_PROMPTS = 16
 """On fewer, a search chooses by chance."""

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 from rayflow.config.refresh import RefreshConfig
 from rayflow.errors import ConfigError
-from rayflow.evaluation.verdict import Outcome
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plans.evaluation import trained_by
-from rayflow.pipeline.run_dir import begun_configs, best_round, stored_choice
+from rayflow.pipeline.rounds.history import result_run
+from rayflow.pipeline.run_dir import begun_configs, is_worse
 from rayflow.storage.paths import as_place
 
 
@@ -23,7 +23,7 @@ def with_trained_model(config: RefreshConfig, warn: Callable[[str], None]) -> Re
                 "to the model that the nights start from."
             )
         return config
-    run = best_round(place)
-    if stored_choice(run).get("verdict") == Outcome.WORSE and not config.root.exists():
+    run = result_run(place)
+    if is_worse(run) and not config.root.exists():
         warn(f"Warning: the nights start from the model of {config.model}, whose verdict is 'worse'.")
     return config.model_copy(update={"model": str(trained_by(run))})

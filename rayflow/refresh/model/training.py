@@ -24,7 +24,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.prompt_format import prompt_format, write_prompt_format
 from rayflow.pipeline.reuse import Shelf
-from rayflow.pipeline.rounds import round_config, starting_at
+from rayflow.pipeline.rounds.configs import round_config, starting_at
 from rayflow.pipeline.stages.drift import START_STAGES
 from rayflow.pipeline.token_count import computed_tokens
 from rayflow.pipeline.user_code.changes import CurrentCode

@@ -23,7 +23,6 @@ from rayflow.core.seeds import derive, rng
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_any
-from rayflow.pipeline.run_dir import last_round
 from rayflow.pipeline.stages.evaluate import paired
 from rayflow.report.page import replace_file
 from rayflow.report.samples import draw
@@ -105,7 +104,7 @@ def _systems(folders: Sequence[Place]) -> tuple[dict[str, str], list[System]]:
     prompts: dict[str, str] = {}
     systems: list[System] = []
     for folder in folders:
-        plan = open_any(last_round(folder))
+        plan = open_any(folder)
         pairs = _answers(plan)
         if not systems:
             systems.append(System("baseline", {b.prompt_id: b.responses[0] for _, b in pairs}))

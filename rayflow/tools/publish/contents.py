@@ -29,7 +29,9 @@ from rayflow.models.resolve import (
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_any, open_plan, served_run
 from rayflow.pipeline.prompt_format import FILE as PROMPT_FORMAT
-from rayflow.pipeline.run_dir import best_round, last_round, run_name, stored_choice, stored_config
+from rayflow.pipeline.rounds.history import result_note
+from rayflow.pipeline.rounds.weights import stored_model
+from rayflow.pipeline.run_dir import first_round_config, harm_of, run_name, stored_choice, stored_config
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import pair_schema, trl_rows
 from rayflow.refresh.commands import chosen_version
@@ -106,16 +108,16 @@ def contents_of(folder: Place, wishes: Wishes, scratch: Path) -> Contents:
         return _table(RefreshFolder.open(folder), wishes, scratch / "table")
     if wishes.version is not None:
         raise ConfigError(f"--version: {folder} is not a preference table; only tables have versions.")
+    notes = tuple(filter(None, [result_note(folder)]))
     if wishes.preferences:
-        return _pairs(open_plan(last_round(folder)), wishes, scratch)
-    best = best_round(folder)
-    contents = _model(open_any(best), wishes, scratch)
-    return replace(contents, warnings=tuple(_verdict_warnings(best, last_round(folder))))
+        return replace(_pairs(open_plan(folder), wishes, scratch), warnings=notes)
+    plan = open_any(folder)
+    return replace(_model(plan, wishes, scratch), warnings=(*notes, *_verdict_warnings(plan.config.root)))
 
 
-def _verdict_warnings(run: Place, last: Place) -> Iterator[str]:
-    if run != last:
-        yield f"This is {run.name}, the last round with a better model. For the final one, name {last}."
+def _verdict_warnings(run: Place) -> Iterator[str]:
+    if harm := harm_of(run):
+        yield f"The job found that {run.name} does harm. {harm}"
     choice = stored_choice(run)
     if choice.get("better") is False or choice.get("verdict") == Outcome.WORSE:
         broken = (f"It breaks {name}: {text}." for name, text in choice["broken"].items())
@@ -127,10 +129,9 @@ def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:
     config = plan.config
     if not isinstance(config, RunConfig | RewardConfig):
         raise ConfigError(f"{config.root} is an evaluation, which trains no model. Name the run.")
-    plan.artifacts["train"].manifest()
+    stored = stored_model(plan.artifacts["train"])
     if not (config.root / ERASED).exists():
         kind_of(config).report(plan)  # the card is written with the report
-    stored = plan.artifacts["train"].folder / "model"
     folder = local(stored)
     if damaged := damaged_files(folder, remembered=False) if (folder / CHECKSUMS).exists() else [CHECKSUMS]:
         raise ArtifactError(f"{stored / damaged[0]} is missing or corrupt. {remedy(config.root)}")
@@ -153,9 +154,8 @@ def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:
 
 def _first_model(config: RunConfig | RewardConfig) -> str:
     """What the job began with: a later round's own model is the round's before."""
-    is_round = config.name.startswith("round-") and "/" in run_name(config.root)
-    if is_round:
-        return stored_config(config.root.with_name("round-1"), RunConfig).model
+    if (first := first_round_config(config.root)) is not None:
+        return first.model
     if not (isinstance(config, RunConfig) and RefreshFolder.is_one(config.root.parent)):
         return config.model
     model = config.evaluate.original_model or config.model

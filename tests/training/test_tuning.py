@@ -3,7 +3,7 @@
 import pytest
 
 from rayflow.refresh.history import TrainingResult
-from rayflow.refresh.model.tuning import next_tuning
+from rayflow.training.tuning import next_tuning
 
 
 @pytest.mark.parametrize(

@@ -1,17 +1,33 @@
-"""A night's learning rate and weight of `stay_close`, which follow from the last training's result."""
+"""The learning rate and the weight of `stay_close` of a round or a night, which follow from the last training."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Protocol
 
 from rayflow.core.verdict_rules import Rule
-from rayflow.refresh.history import TrainingResult
 from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT
 
 _NEAR_LIMIT, _FAR_FROM_LIMIT = 0.7, 0.4
 """Fractions of `max_drift`."""
 _MAX_WEIGHT_FACTOR = 8
 _LOSSES = {Rule.LOSS, Rule.MEAN_LOSS, Rule.OPINION_LOSS, Rule.BENCHMARK_LOSS, Rule.SLICE_LOSS, DIVERGED}
+
+
+class LastTraining(Protocol):
+    """What a round or a night records of its training. `drift` is from before its update was scaled back."""
+
+    @property
+    def learning_rate(self) -> float: ...
+    @property
+    def stay_close(self) -> float: ...
+    @property
+    def num_rows(self) -> int: ...
+    @property
+    def drift(self) -> float | None: ...
+    @property
+    def failed(self) -> Sequence[str]: ...
 
 
 @dataclass(frozen=True)
@@ -29,16 +45,23 @@ class Tuning:
 
 
 def next_tuning(
-    last: TrainingResult | None, num_rows: int, min_weight: float, max_drift: float | None
+    last: LastTraining | None,
+    num_rows: int,
+    min_weight: float,
+    max_drift: float | None,
+    start_drift: float = 0.0,
 ) -> Tuning:
-    """Each kind of failure changes the setting that helps against it, so no night repeats a failed training."""
+    """Each kind of failure changes the setting that helps against it, so that no failed training is repeated.
+
+    `start_drift` is the drift of the model that the last training began with.
+    """
     if last is None:
         return Tuning(None, min_weight)
     used = last.drift / max_drift if max_drift and last.drift is not None else 0.0
     rate_factor, weight_factor, reason = 1.0, 1.0, ""
     if _LOSSES.intersection(last.failed) or set(last.failed) - {*Rule, "max_drift"}:
         rate_factor, reason = 0.5, "The last training did harm."
-    elif last.drift is not None and last.drift < NEGLIGIBLE_DRIFT and last.failed:
+    elif last.drift is not None and abs(last.drift - start_drift) < NEGLIGIBLE_DRIFT and last.failed:
         rate_factor, reason = 2.0, "The last training hardly changed the model."
     if used > 1:
         # Adam's steps keep their size under any weight, so the weight alone cannot remove their noise.

@@ -1,0 +1,237 @@
+"""The configuration of each round, which is a run of its own.
+
+With `resample: false` every round learns from the first round's samples and scores (ReST's improve steps,
+whose threshold rises): those stages are shared as files and not computed again.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from rayflow.config import RoundOptions, RunConfig, override
+from rayflow.config.run import RunBudget, ValidationOptions
+from rayflow.core.rows import Prompt
+from rayflow.core.seeds import derive
+from rayflow.endpoints.options import Budget
+from rayflow.errors import ConfigError
+from rayflow.pipeline.plans.benchmarks import training_source
+from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.plans.samplers import sampling_seed_of
+from rayflow.pipeline.rounds.history import History, Round, round_name
+from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.storage.artifact import differences
+
+Config = TypeVar("Config", bound=RunConfig)
+
+PLACED = ("name", "runs_dir", "rounds", "compute", "budget")
+"""Settings that are the whole run's: a round's folder, what rounds there are, and the machines and budget of all."""
+
+
+def loop_config(config: RunConfig, history: History) -> RunConfig:
+    """What all rounds of a job have in common: held-out prompts and seeds, and under `auto` one training each."""
+    if history.is_legacy:
+        return config
+    prompts, evaluate, train = config.prompts, config.evaluate, config.train
+    if evaluate.seed is None:
+        evaluate = evaluate.model_copy(update={"seed": sampling_seed_of(config)})
+    if (validation := history.validation) is not None:
+        size = ValidationOptions(num_prompts=validation.num_prompts, num_samples=validation.num_samples)
+        evaluate = evaluate.model_copy(update={"validation": evaluate.validation or size})
+        if prompts.validation is None and validation.border is not None:
+            low, high = prompts.train.hash_range or (0.0, 1.0)
+            held_out = {"hash_range": (validation.border, high), "limit": validation.num_rows}
+            sources = {
+                "train": prompts.train.model_copy(update={"hash_range": (low, validation.border)}),
+                "validation": prompts.train.model_copy(update=held_out),
+            }
+            prompts = prompts.model_copy(update=sources)
+    if history.is_auto and train.searches and train.choose is not None:
+        asks_for_search = len(train.rates) > 1 or (train.choose.max_trainings or 0) > 1
+        if not asks_for_search:
+            evaluate = evaluate.model_copy(update={"limits": config.limits})
+            choose = train.choose.model_copy(update={"limits": None}) if train.validates_checkpoints else None
+            rate = train.rates[0] if train.rates else train.choose.first_rate or "auto"
+            train = train.model_copy(update={"choose": choose, "learning_rate": rate})
+    return config.model_copy(update={"prompts": prompts, "evaluate": evaluate, "train": train})
+
+
+def chosen_config(config: RunConfig, round_: Round, model: str) -> RunConfig:
+    """The configuration of a round with the settings that the loop chose. `config` is from `loop_config`."""
+    train = config.train
+    if train.searches:
+        config = starting_at(config, round_.learning_rate)
+    elif round_.learning_rate and (round_.number > 1 or not train.rates):
+        weight = train.stay_close if round_.stay_close is None else round_.stay_close
+        train = train.model_copy(update={"learning_rate": round_.learning_rate, "stay_close": weight})
+        config = config.model_copy(update={"train": train})
+    return round_config(config, round_.number, model, round_.train_range)
+
+
+def without_evaluation(config: RunConfig) -> RunConfig:
+    """A round under `auto`, until it has become the result. The benchmarks' questions stay out of its training."""
+    prompts = config.prompts.model_copy(update={"train": training_source(config), "evaluation": None})
+    evaluate = config.evaluate.model_copy(update={"benchmarks": ()})
+    return config.model_copy(update={"prompts": prompts, "evaluate": evaluate})
+
+
+def starting_at(config: Config, learning_rate: float | None) -> Config:
+    """The configuration whose `learning_rate: auto` begins at an earlier search's winner, if there was one."""
+    train = config.train
+    if learning_rate is None or train.learning_rate != "auto" or train.choose is None:
+        return config
+    choose = train.choose.model_copy(update={"first_rate": learning_rate})
+    return config.model_copy(update={"train": train.model_copy(update={"choose": choose})})
+
+
+def checked_rounds(config: RunConfig, train_range: tuple[int, int] | None = None) -> list[RunConfig]:
+    """The configurations of all rounds, as far as they are known before the first policy is trained.
+
+    All of them now: what the last round cannot do is not to be found out after the others. Where the loop chooses
+    each round's prompts, `train_range` stands for them.
+
+    Raises:
+        ConfigError: a round's overrides cannot be used, or would change what it takes over from the first round.
+    """
+    num = config.rounds.num
+    numbers = range(1, 1 + (len(config.rounds.overrides) + 2 if num == "auto" else num))
+    rounds = [round_config(config, number, config.model, train_range) for number in numbers]
+    if not config.rounds.resample:
+        for number, each in enumerate(rounds[1:], start=2):
+            _check_takes_over(rounds[0], each, number)
+    if config.rounds.prompts_per_round and train_range is None:
+        _check_enough_prompts(rounds[-1], config.rounds)
+    return rounds
+
+
+def _check_enough_prompts(last: RunConfig, rounds: RoundOptions) -> None:
+    """Refuse a dataset that ends before the last round has all its prompts.
+
+    Raises:
+        ConfigError: with the numbers.
+    """
+    plan, size = build_run_plan(last), rounds.prompts_per_round or 0
+    stage = plan.stages["prompts"]
+    assert isinstance(stage, PromptStage) and rounds.num != "auto"
+    if plan.artifacts["prompts"].committed:
+        return
+    found = sum(isinstance(row, Prompt) for row in replace(stage, span=(0, rounds.num * size)).read())
+    if found < rounds.num * size:
+        raise ConfigError(
+            f"{rounds.num} rounds of {size:,} new prompts need {rounds.num * size:,}, and {stage.source.name} has "
+            f"{found:,} usable ones. Lower rounds.num or rounds.prompts_per_round, or add prompts. With "
+            "rounds.num: auto, prompts are used again when they run out."
+        )
+
+
+def _check_takes_over(first: RunConfig, later: RunConfig, number: int) -> None:
+    """Refuse other prompts, samples or scores under `resample: false`: they are the first round's files.
+
+    Raises:
+        ConfigError: which settings.
+    """
+    plan = build_run_plan(later)
+    wanted, stored = plan.identities, build_run_plan(first).identities
+    for name in plan.shared:
+        if name not in stored:
+            raise ConfigError(
+                f"Round {number} reads {name}, which round 1 does not make, and with rounds.resample=false it has no "
+                "other: set score=always, or rounds.resample=true."
+            )
+        if changed := differences(stored[name], wanted[name]):
+            raise ConfigError(
+                f"rounds.overrides would change {name} in round {number} ({'; '.join(changed)}), and with "
+                "rounds.resample=false every round learns from the first one's. Remove that from "
+                "rounds.overrides, set it for all rounds, or set rounds.resample=true."
+            )
+
+
+def _check_own(overrides: dict[str, Any], number: int) -> None:
+    """Refuse to override what rounds have in common.
+
+    Raises:
+        ConfigError: which setting.
+    """
+    for key in overrides:
+        if key.split(".")[0] in PLACED:
+            raise ConfigError(
+                f"rounds.overrides of round {number} sets '{key}', which belongs to the entire run "
+                f"({', '.join(PLACED)} cannot differ between rounds). Set it outside of rounds.overrides."
+            )
+
+
+def round_config(
+    config: RunConfig, number: int, model: str, train_range: tuple[int, int] | None = None
+) -> RunConfig:
+    """The configuration of one round, from 1, that starts from `model`.
+
+    The reference is that model or the original, as `rounds.reference` says; the evaluation always compares with the
+    original. Without `train_range`, each round has the next `prompts_per_round`.
+
+    Raises:
+        ConfigError: its overrides cannot be used.
+    """
+    overrides = config.rounds.overrides[number - 1 : number]
+    for each in overrides:
+        _check_own(each, number)
+    if size := config.rounds.prompts_per_round:
+        if config.prompts.train_range is not None:
+            raise ConfigError(
+                "rounds.prompts_per_round sets prompts.train_range for each round: remove one of them."
+            )
+        train_range = train_range or ((number - 1) * size, number * size)
+        prompts = config.prompts.model_copy(update={"train_range": train_range})
+        config = config.model_copy(update={"prompts": prompts})
+    if config.rounds.num == 1:  # the run itself
+        alone = config.model_copy(update={"rounds": RoundOptions()})
+        return override(alone, overrides[0]) if overrides else alone
+    settings: dict[str, Any] = {
+        "runs_dir": str(config.root),
+        "name": round_name(number),
+        "rounds": RoundOptions(),
+        "model": model,
+        "budget": _for_endpoints(config.budget),
+    }
+    if number > 1:
+        settings |= _later(config, number, model)
+    return override(config.model_copy(update=settings), overrides[0] if overrides else {})
+
+
+def _for_endpoints(budget: RunBudget | None) -> RunBudget | None:
+    """The loop keeps the hours."""
+    limits = {
+        name: limit for name, limit in budget or () if name in Budget.model_fields and limit is not None
+    }
+    return RunBudget(**limits) if limits else None
+
+
+def _later(config: RunConfig, number: int, model: str) -> dict[str, Any]:
+    rounds, first = config.rounds, config.model
+    settings: dict[str, Any] = {}
+    sample = config.sample
+    if rounds.resample:
+        # From equal seeds a policy that has hardly changed would draw nearly the last round's texts again.
+        settings["seed"] = _seed(config.seed, number)
+        if sample.seed is not None:
+            sample = sample.model_copy(update={"seed": _seed(sample.seed, number)})
+    if not sample.resolved_sources:
+        sample = sample.model_copy(update={"model": sample.model or (model if rounds.resample else first)})
+    elif not rounds.resample and sample.sources:
+        # The first round's policy has written the samples, and keeps its name.
+        sources = (
+            each if own.model_name else each.model_copy(update={"name": own.name, "model": first})
+            for each, own in zip(sample.sources, sample.resolved_sources, strict=True)
+        )
+        sample = sample.model_copy(update={"sources": tuple(sources)})
+    reference = config.reference.model or (model if rounds.reference == "previous" else first)
+    baseline = config.evaluate.baseline_model or first
+    return settings | {
+        "sample": sample,
+        "reference": config.reference.model_copy(update={"model": reference}),
+        "evaluate": config.evaluate.against(baseline, first),
+    }
+
+
+def _seed(seed: int, number: int) -> int:
+    """The seed of a later round: short, for people read it in the configuration."""
+    return derive(seed, "round", number) % 2**31

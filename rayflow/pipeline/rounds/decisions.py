@@ -1,0 +1,180 @@
+"""The decisions of a job of rounds: which model is the best, where the next round starts, and when to stop.
+
+They are functions of the history, so a killed job makes the same ones again.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import statistics
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from rayflow.config import RunConfig
+from rayflow.core.formatting import count, reward
+from rayflow.core.verdict_rules import Rule
+from rayflow.evaluation.verdict import Comparison, Outcome, losses_of, model_verdict
+from rayflow.pipeline.rounds.history import REWARD, START, History, Result, Round, Stop
+from rayflow.training.search import DIVERGED
+from rayflow.training.tuning import next_tuning
+
+_MIN_GAIN = 0.02
+"""Of the gain so far. Without it, a reward that creeps up by rounding errors would never end the job."""
+_FALL_CONFIDENCE = 0.999
+"""A second opinion is compared with its highest value in every round. At 95%, chance would end most long jobs."""
+_OPINION_MARGIN = 1.5
+"""Standard errors by which the best model's first second opinion may be below its highest value."""
+_TREND_ROUNDS = 3
+_EMPTY_ROUNDS = 2
+"""With `prompts_per_round`, one round's prompts may lack a signal that the next round's have."""
+
+
+def judged(
+    result: Result,
+    against_best: Comparison | None,
+    against_peaks: Sequence[Comparison] = (),
+    broken: Mapping[str, str] | None = None,
+) -> Result:
+    """A measured round, with the decision on its model.
+
+    Args:
+        result: its figures.
+        against_best: under the training reward, with the best model so far; None if there is nothing to compare.
+        against_peaks: under each second opinion, with the model that this opinion has rated highest.
+        broken: the limits that it breaks, and other damage, by name.
+    """
+    broken = dict(broken or {})
+    harm = [f"It breaks {name}: {text}." for name, text in broken.items()]
+    if against_best is None:
+        return replace(result, is_best=not harm, harm=" ".join(harm), failed=[*broken])
+    verdict = model_verdict([against_best], {})
+    if verdict.outcome == Outcome.WORSE:
+        harm.append(f"Compared with the best model so far: {' '.join(losses_of(against_best))}")
+    gain, fallen = against_best.gains.sum(), ""
+    for opinion in against_peaks:
+        strict = replace(opinion, confidence=_FALL_CONFIDENCE)
+        if strict.is_significant(-strict.gains):
+            before, after = opinion.result.baseline_reward, opinion.result.policy_reward
+            harm.append(
+                f"Second opinion '{opinion.name}' fell from {reward(before, after)} to {reward(after, before)}."
+            )
+            fallen = opinion.name if gain > 0 else fallen
+    is_best = not harm and gain > 0
+    if against_peaks and not harm:
+        gains = against_peaks[0].gains
+        holds = gains.sum() >= -_OPINION_MARGIN * gains.std() * math.sqrt(len(gains))
+        is_best = holds and (gain > 0 or (gain == 0 and gains.sum() > 0))
+    failed = [*map(str, verdict.reasons), *broken]
+    if harm and verdict.outcome != Outcome.WORSE and not broken:
+        failed.append(Rule.OPINION_LOSS)
+    return replace(result, is_best=bool(is_best), harm=" ".join(harm), failed=failed, fallen_opinion=fallen)
+
+
+def peak_of(history: History, opinion: str) -> int:
+    """The harmless model that a second opinion has rated highest."""
+    numbers = [START, *(number for number, result in history.results.items() if result.is_continued)]
+    return max(numbers, key=lambda number: history.scores_of(number).rewards.get(opinion, -math.inf))
+
+
+def next_start(history: History) -> int:
+    """The last round, unless it did harm: a slow round is no reason to discard what it has learned."""
+    trained = [number for number, result in history.results.items() if result.untrained in ("", DIVERGED)]
+    if not trained:
+        return START
+    last = trained[-1]
+    return last if history.continues_harm or history.results[last].is_continued else history.best
+
+
+def next_round(config: RunConfig, history: History) -> Round:
+    """The start and the training settings of the round after the finished ones."""
+    results = history.results
+    round_ = Round(number=len(results) + 1, start=next_start(history))
+    trained = [number for number, result in results.items() if result.learning_rate]
+    if not trained:
+        return replace(round_, learning_rate=history.rounds[0].learning_rate if results else None)
+    record, last = history.rounds[trained[-1] - 1], results[trained[-1]]
+    if config.train.searches:  # it begins at the last winner
+        return replace(round_, learning_rate=last.learning_rate)
+    if history.continues_harm:
+        return round_
+    start_drift = 0.0 if record.start == START else results[record.start].kept_drift or 0.0
+    tuning = next_tuning(last, last.num_rows, config.train.stay_close, config.limits.max_drift, start_drift)
+    rate = tuning.learning_rate
+    assert rate is not None
+    too_high = [each.learning_rate for each in results.values() if each.harm or each.scale < 1]
+    if rate > last.learning_rate and (not history.is_auto or rate >= min(too_high, default=math.inf)):
+        rate = last.learning_rate
+    if history.is_auto:
+        return replace(round_, learning_rate=rate, stay_close=tuning.stay_close)
+    # A fixed number of rounds trains as configured, until that does harm.
+    return replace(round_, learning_rate=rate if last.harm or last.scale < 1 else record.learning_rate)
+
+
+def why_stop(config: RunConfig, history: History, prompts: str, limits: str) -> Stop | None:
+    """Why no further round is worth training; None if one is. The budget is not considered here.
+
+    Args:
+        config: the job's.
+        history: its record.
+        prompts, limits: see `Round`. Rounds under other prompts or limits say nothing about the next one.
+    """
+    num, patience, finished = (
+        config.rounds.num,
+        config.rounds.patience,
+        history.rounds[: len(history.results)],
+    )
+    recent = list(
+        itertools.takewhile(lambda each: (each.prompts, each.limits) == (prompts, limits), reversed(finished))
+    )
+    results = [each.result for each in recent if each.result is not None]  # the latest one first
+    if results and results[0].fallen_opinion and not history.continues_harm:
+        name = results[0].fallen_opinion
+        return Stop(
+            "second_opinion",
+            f"Second opinion '{name}' fell while the reward rose, which suggests reward hacking. Read the responses.",
+        )
+    empty = list(itertools.takewhile(lambda each: each.untrained not in ("", DIVERGED), results))
+    if len(empty) >= (_EMPTY_ROUNDS if config.rounds.prompts_per_round else 1):
+        return Stop(
+            "nothing_to_learn", f"There is nothing left to learn from these prompts. {empty[0].untrained}"
+        )
+    if num != "auto":
+        return Stop("num", f"All {count(num, 'round')} are done.") if len(finished) >= num else None
+    if min(len(results), rounds_without_gain(history)) < patience or _is_rising(history, results[:patience]):
+        return None
+    if any(each.scale < 1 or "max_drift" in each.failed for each in results[:patience]):
+        return Stop(
+            "drift",
+            f"The model has reached the drift limit of {config.limits.max_drift:g}, and {count(patience, 'round')} "
+            "gained nothing within it. A higher evaluate.limits.max_drift continues the job.",
+        )
+    return Stop(
+        "no_gain",
+        f"The last {count(patience, 'round')} gained nothing. More prompts or a higher rounds.patience continue "
+        "the job.",
+    )
+
+
+def _is_rising(history: History, latest_first: Sequence[Result]) -> bool:
+    """Whether these rounds have an upward trend. They may be catching up with a round that was only lucky."""
+    means = [each.scores.rewards.get(REWARD) for each in reversed(latest_first) if not each.harm]
+    known = [each for each in means if each is not None]
+    if len(known) < _TREND_ROUNDS:
+        return False
+    rise = statistics.linear_regression(range(len(known)), known).slope * len(known)
+    gain = history.scores_of(history.best).rewards.get(REWARD, 0.0) - history.start.rewards.get(REWARD, 0.0)
+    return rise > _MIN_GAIN * gain > 0
+
+
+def rounds_without_gain(history: History) -> int:
+    """How many rounds have followed the last one that raised the validation reward."""
+    start = level = history.start.rewards.get(REWARD, 0.0)
+    since = 0
+    for result in history.results.values():
+        mean = result.scores.rewards.get(REWARD, -math.inf)
+        if not result.harm and mean > level + _MIN_GAIN * (level - start):
+            level, since = mean, 0
+        else:
+            since += 1
+    return since

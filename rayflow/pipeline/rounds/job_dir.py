@@ -1,0 +1,228 @@
+"""The directory of a job of rounds: its history, and the plan of each round in it."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+
+from rich.console import Console
+
+from rayflow.config import RunConfig
+from rayflow.core.formatting import verbatim
+from rayflow.errors import ArtifactError
+from rayflow.models.resolve import fetched
+from rayflow.pipeline.plan import Plan, stored_stages
+from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.retry.patch import has_unfinished_retry
+from rayflow.pipeline.retry.stages import rows_to_retry
+from rayflow.pipeline.rounds.configs import checked_rounds, chosen_config, loop_config, without_evaluation
+from rayflow.pipeline.rounds.decisions import next_round
+from rayflow.pipeline.rounds.history import START, History, Round, read_history, result_run, round_name
+from rayflow.pipeline.rounds.prompts import next_range, num_usable, planned_validation
+from rayflow.pipeline.rounds.renewal import has_stamp, renew, with_stored_prompts
+from rayflow.pipeline.rounds.weights import has_lost_model, set_aside_round
+from rayflow.pipeline.run_dir import locked, open_run, store_config
+from rayflow.pipeline.stages.prompts import source_identity
+from rayflow.storage.artifact import fingerprint
+from rayflow.storage.files import writing
+from rayflow.storage.paths import Place
+from rayflow.training.memory import model_size
+from rayflow.training.search import first_rate
+
+
+class JobDir:
+    """A job of rounds under today's configuration. Nothing is written outside `opened`.
+
+    Args:
+        config: the job's.
+        console: told what is recomputed.
+        force: stages to recompute in every round.
+
+    Attributes:
+        common: the configuration that its rounds have in common (see `loop_config`).
+        prompts, limits: today's fingerprints (see `Round`).
+
+    Raises:
+        ArtifactError: the directory holds a job that this configuration cannot continue.
+    """
+
+    def __init__(self, config: RunConfig, console: Console, force: Collection[str] = ()) -> None:
+        self.config, self.root, self._console, self._force = config, config.root, console, force
+        self.history = _history_of(config)
+        self.common = loop_config(config, self.history)
+        self.prompts = fingerprint(source_identity(config.prompts.train))
+        self.limits = fingerprint(config.limits.identity())
+
+    def checked_plans(self) -> list[Plan]:
+        """Those of `checked_rounds`, with the evaluation."""
+        first, common = self._planned(History(is_auto=self.history.is_auto)), self.common
+        if not (common.train.rates or common.train.searches):
+            train = common.train.model_copy(update={"learning_rate": first.learning_rate})
+            common = common.model_copy(update={"train": train})
+        return [self._with_stored_prompts(each) for each in checked_rounds(common, first.train_range)]
+
+    def plan(self, number: int, evaluated: bool = False) -> Plan:
+        """Of a round that is in the history. Under `auto` it has the evaluation only on request."""
+        round_, model = self.history.rounds[number - 1], self.config.model
+        if round_.start != START:
+            model = str(stored_stages(self.root / round_name(round_.start))["train"][-1] / "model")
+        config = chosen_config(self.common, round_, model)
+        if self.history.is_auto and not evaluated:
+            config = without_evaluation(config)
+        return self._with_stored_prompts(config)
+
+    def _with_stored_prompts(self, config: RunConfig) -> Plan:
+        return with_stored_prompts(build_run_plan(config), self.config.rounds.resample, self._force)
+
+    def _planned(self, history: History) -> Round:
+        """The round after the finished ones."""
+        common, round_ = self.common, next_round(self.common, history)
+        if history.is_auto:
+            round_ = replace(round_, train_range=next_range(common, history))
+        train = common.train
+        if round_.number == 1 and not (train.rates or train.searches):
+            prompts = num_usable(common, common.rounds.prompts_per_round or sys.maxsize)
+            steps = math.ceil(prompts / train.batch_size) * train.num_epochs
+            size = model_size(common.model) or model_size(fetched(common.model))
+            round_ = replace(round_, learning_rate=first_rate(train, size.parameters if size else 1e9, steps))
+        return replace(round_, prompts=self.prompts, limits=self.limits)
+
+    @contextmanager
+    def opened(self, retry_failed: bool) -> Iterator[None]:
+        """Lock the job, and reopen the finished rounds that this command has to compute again.
+
+        Raises:
+            ArtifactError: another configuration made a stored round, or another process works on the job.
+        """
+        with writing(self.root):
+            self.root.mkdir(parents=True, exist_ok=True)
+        with locked(self.root):
+            stored = read_history(self.root)
+            if stored is not None and stored.results:  # another process may have had the lock until now
+                vars(self.history).update(vars(stored))
+            outdated = next((n for n in self.history.results if self._is_outdated(n, retry_failed)), None)
+            if outdated is not None:
+                self._reopen(outdated)
+            if self.history.results and self.history.rounds[-1].prompts not in ("", self.prompts):
+                self._say(
+                    "The training prompts have changed. Finished rounds keep theirs, and further rounds use the new "
+                    "ones. To start again: --force-stage prompts."
+                )
+            if self.history.results:
+                store_config(self.config)
+            yield
+
+    def _is_outdated(self, number: int, retry_failed: bool) -> bool:
+        history, run = self.history, self.root / round_name(number)
+        result = history.results[number]
+        # Under `auto`, the models that later rounds began with are gone. Round 1 shows a change for all.
+        if history.is_auto and number > 1:
+            return not has_stamp(run, result.stamp)
+        plan = self.plan(number, evaluated=True)
+        self.renew(plan, self._force)
+        if not has_stamp(run, result.stamp):
+            return True
+        if history.is_auto:
+            return False
+        has_work = (plan.left() and not result.untrained) or has_unfinished_retry(run)
+        is_judged = history.rounds[number - 1].limits == self.limits
+        return bool(has_work or not is_judged or (retry_failed and rows_to_retry(plan, retry_failed)))
+
+    def _reopen(self, number: int) -> None:
+        """Mark a round and all later ones as unfinished. Their stored stages are kept where they still apply."""
+        history = self.history
+        if history.is_auto:
+            while (start := history.rounds[number - 1].start) and has_lost_model(
+                self.root / round_name(start)
+            ):
+                number = start
+            self._say(
+                f"The job is recomputed from round {number}. Later rounds are moved to {self.root / '.replaced'}."
+            )
+            plan = self.plan(number, evaluated=True)
+            if has_lost_model(plan.config.root):
+                with open_run(plan.config):
+                    for name in reversed(plan.dependents(["train"])):
+                        plan.artifacts[name].set_aside()
+            for later in reversed(history.rounds[number:]):
+                set_aside_round(self.root / later.name)
+            del history.rounds[number:]
+        for round_ in history.rounds[number - 1 :]:
+            history.put(replace(round_, result=None))
+        history.stop, history.delivered = None, [each for each in history.delivered if each < number]
+        history.write(self.root)
+
+    def begin_round(self) -> Plan:
+        """Record the next round, or find the one that was begun, and make way for what it has to compute."""
+        history = self.history
+        history.continues_harm = history.is_legacy or self.config.rounds.on_harm == "continue"
+        round_ = self._planned(history)
+        if round_.number <= len(history.rounds):
+            begun = history.rounds[round_.number - 1]
+            if begun == round_ or history.is_legacy:
+                round_ = replace(round_, prompts=begun.prompts or round_.prompts)
+            else:
+                self._say(
+                    f"{begun.name} starts again, because its starting model, prompts or rate have changed."
+                )
+                set_aside_round(self.root / begun.name)
+        history.put(round_)
+        history.stop, history.max_drift = None, self.config.limits.max_drift
+        history.write(self.root)
+        plan = self.plan(round_.number)
+        self.renew(plan, self._force)
+        store_config(self.config)  # only now: a refused configuration must not replace the stored one
+        return plan
+
+    def evaluated_plan(self, number: int) -> Plan:
+        """Of the round that has become the result, ready for its evaluation."""
+        plan, validated = self.plan(number, evaluated=True), self.plan(number)
+        self.renew(plan, [name for name in self._force if name not in validated.stages])
+        return plan
+
+    def renew(self, plan: Plan, force: Collection[str]) -> None:
+        """See `renewal.renew`."""
+        shares = not self.config.rounds.resample and plan.config.name != round_name(1)
+        renew(plan, self.plan(1) if shares else None, list(force), self._console)
+
+    def shared(self, plan: Plan) -> Sequence[str]:
+        """The stages of a round that are round 1's files."""
+        return () if self.config.rounds.resample or plan.config.name == round_name(1) else plan.shared
+
+    def _say(self, text: str) -> None:
+        self._console.print(f"[yellow]{verbatim(text)}[/]", soft_wrap=True, highlight=False)
+
+
+def _history_of(config: RunConfig) -> History:
+    root, is_auto = config.root, config.rounds.num == "auto"
+    history = read_history(root)
+    if history is None and (root / "run.json").exists():
+        raise ArtifactError(f"{root} holds a run without rounds. Start the rounds {_from_model_of(root)}")
+    if history is None or _has_computed_nothing(root, history):
+        has_validation = config.reward is not None and (is_auto or config.prompts.validation is not None)
+        return History(is_auto=is_auto, validation=planned_validation(config) if has_validation else None)
+    if is_auto and not history.is_auto:
+        raise ArtifactError(
+            f"{root} began with a fixed number of rounds, which are measured differently. Raise that number, or start "
+            f"rounds.num: auto {_from_model_of(result_run(root))}"
+        )
+    return history
+
+
+def _has_computed_nothing(root: Place, history: History) -> bool:
+    """Such a job may have failed on its data, so its validation is planned again."""
+    stages = stored_stages(root / round_name(1))
+    return (
+        not history.is_legacy
+        and len(history.rounds) <= 1
+        and all(name.endswith("prompts") for name in stages)
+    )
+
+
+def _from_model_of(run: Place) -> str:
+    trained = [each / "model" for each in stored_stages(run).get("train", []) if (each / "model").is_dir()]
+    start = f" To continue from its model, add --set model={trained[-1]}" if trained else ""
+    return f"under a new name: --set name=NEW.{start}"

@@ -1,0 +1,372 @@
+"""The page and the summary of a whole job of rounds, and each round's line for the terminal."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterator
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+from rayflow import __version__
+from rayflow.core import formatting as words
+from rayflow.core.rows import Responses, Scores
+from rayflow.errors import ArtifactError
+from rayflow.pipeline.plan import stored_stages
+from rayflow.pipeline.progress.status_owner import owner_of
+from rayflow.pipeline.rounds.history import REWARD, SECONDS, START, History, Result, read_history, round_name
+from rayflow.pipeline.stages.base import read_rows
+from rayflow.report import plane
+from rayflow.report.charts import Figure, Frame
+from rayflow.report.page import SCHEMA_VERSION, SUMMARY, Card, render_template, strict, write_page
+from rayflow.storage.artifact import Artifact
+from rayflow.storage.files import read_json
+from rayflow.storage.paths import Place
+from rayflow.training.search import DIVERGED, rate_text
+
+NUM_PROMPTS = 6
+"""Whose responses are followed through the rounds."""
+_MEASURING_FRACTION = 0.2
+_STAGES = {
+    "validation": ("valid-prompts", "valid-{}-start", "valid-{}-trained"),
+    "evaluation": ("eval-prompts", "eval-{}-sft", "eval-{}-policy"),
+}
+"""The prompts on which rounds are compared, and the stages of the starting model and of the trained one."""
+
+
+@dataclass(frozen=True)
+class Change:
+    """A response, and the consecutive models that gave it."""
+
+    models: str
+    text: str
+    reward: float | None
+    is_result: bool
+
+
+@dataclass(frozen=True)
+class FollowedPrompt:
+    """A prompt with its first response from each model."""
+
+    prompt_id: str
+    text: str
+    changes: list[Change]
+
+
+def write_rounds_report(root: Place) -> tuple[Place, str]:
+    """Write `report.html` and `summary.json` of a job, finished or not. Returns the page, and its first sentences."""
+    history = read_history(root) or History()
+    summaries = {each.number: _summary(root / each.name) for each in history.rounds}
+    chosen = summaries.get(history.chosen or 1, {})
+    is_running = history.stop is None and owner_of(root).state == "running"
+    seconds = max(
+        _summary(root, SECONDS).get("seconds", 0.0), sum(r.seconds for r in history.results.values())
+    )
+    lead, notes = _lead(history, chosen, is_running), list(_notes(history))
+    page = render_template(
+        "rounds.html.j2",
+        title=root.name,
+        when=datetime.now(UTC).strftime("%-d %B %Y, %H:%M %Z"),
+        directory=str(root),
+        history=history,
+        is_running=is_running,
+        summaries=summaries,
+        chosen=chosen,
+        model=_model(root, history),
+        lead=lead,
+        notes=notes,
+        cards=_cards(history, chosen, seconds),
+        part=_part(history),
+        figures=_figures(history, chosen),
+        followed=_followed(root, history),
+        outcome=outcome_of,
+        rate_text=rate_text,
+    )
+    rounds = [
+        {
+            "round": each.number,
+            **summaries[each.number],
+            "start": each.start,
+            "result": each.result and asdict(each.result),
+        }
+        for each in history.rounds
+        if summaries[each.number]
+    ]
+    summary = chosen | {
+        "schema_version": SCHEMA_VERSION,
+        "rayflow_version": __version__,
+        "name": root.name,
+        "total_seconds": seconds,
+        "notes": [*notes, *chosen.get("notes", ())],
+        "best_round": history.chosen,
+        "stop": history.stop and asdict(history.stop),
+        "start": asdict(history.start),
+        "rounds": rounds,
+    }
+    summary |= {"running": True} if is_running else {}
+    if gpu_hours := sum(each.gpu_hours for each in history.results.values()):
+        summary["gpu_hours"] = gpu_hours
+    return write_page(root, page, strict(summary)), lead
+
+
+def round_line(root: Place, history: History, number: int) -> str:
+    """A finished round's figures, and what became of its model."""
+    result, summary = history.results[number], _summary(root / round_name(number))
+    parts = [f"{name or 'reward'} {words.number(mean)}" for name, mean in result.scores.rewards.items()]
+    if not history.is_auto and summary.get("evaluation"):
+        parts.append(f"win rate {words.percent(summary['evaluation']['win_rate'])}")
+    for name, each in () if history.is_auto else (summary.get("benchmarks") or {}).items():
+        parts += [f"{name} {words.percent(each['policy']['accuracy'])}"] if each else []
+    parts += [] if result.kept_drift is None else [f"drift {result.kept_drift:.3f}"]
+    parts += [f"rate {rate_text(result.learning_rate)}"] if result.learning_rate else []
+    parts.append(words.duration(result.seconds))
+    return f"round {number}: {', '.join(parts)}. {outcome_of(history, result)}".strip()
+
+
+def outcome_of(history: History, result: Result) -> str:
+    """What became of a round's model."""
+    if result.untrained and result.untrained != DIVERGED:
+        return "Nothing to train on."
+    scaled = f"Scaled by {result.scale:g}. " if result.scale < 1 else ""
+    if result.harm:
+        return f"{scaled}{'' if history.continues_harm else 'Discarded. '}{result.harm}"
+    if not result.scores.rewards:
+        return scaled.strip()
+    return scaled + ("Best so far." if result.is_best else "No gain.")
+
+
+def _summary(folder: Place, name: str = SUMMARY) -> dict[str, Any]:
+    return read_json(folder / name) if (folder / name).is_file() else {}
+
+
+def _part(history: History) -> str:
+    return "evaluation" if history.validation is None else "validation"
+
+
+def _model(root: Place, history: History) -> str:
+    trained = stored_stages(root / round_name(history.chosen)).get("train") if history.chosen else None
+    return str(trained[-1] / "model") if trained else ""
+
+
+def _lead(history: History, chosen: dict[str, Any], is_running: bool) -> str:
+    number, finished = history.chosen, words.count(len(history.results), "round")
+    lines = []
+    if number is None:
+        lines.append("No round has finished yet.")
+    elif not history.scores_of(number).rewards:
+        lines.append(f"The result is round {number}. The rounds were not compared on held-out prompts.")
+    elif history.best == START:
+        lines.append(f"None of {finished} beat the starting model. Round {number} came closest.")
+    else:
+        before, after = history.start.rewards.get(REWARD), history.scores_of(number).rewards[REWARD]
+        change = "is" if before is None else f"rose from {words.reward(before, after)} to"
+        reward = f"the {_part(history)} reward {change} {words.reward(after, before)}"
+        lines.append(f"Round {number} is the best of {finished}: {reward}.")
+    if history.stop is not None:
+        lines.append(history.stop.text)
+    elif is_running:
+        is_between = len(history.rounds) == len(history.results)
+        lines.append("The job is running." if is_between else f"Round {len(history.results) + 1} is running.")
+    elif not history.is_legacy:
+        lines.append("The job is not finished. Run the same command again to resume it.")
+    return "\n".join(lines)
+
+
+def _notes(history: History) -> Iterator[str]:
+    results = history.results.values()
+    if history.is_auto:
+        yield "The result was chosen on the validation prompts, so its figure there is optimistic."
+    elif history.validation is None and sum(bool(each.scores.rewards) for each in results) > 1:
+        yield (
+            "The result was chosen on the evaluation prompts, so its verdict is optimistic. With prompts.validation or "
+            "rounds.num: auto, other prompts choose it."
+        )
+    if history.is_auto and len(history.delivered) > 1:
+        yield f"The job was continued, and its evaluation prompts have judged {len(history.delivered)} models."
+    fraction = measuring_fraction(history)
+    if history.is_auto and fraction > _MEASURING_FRACTION:
+        yield (
+            f"Measuring took {words.percent(fraction, 0)} of the rounds' time. Raise rounds.prompts_per_round, or add "
+            "prompts, so that more of it goes into training."
+        )
+
+
+def measuring_fraction(history: History) -> float:
+    """Of the finished rounds' wall time."""
+    results = history.results.values()
+    return sum(each.measuring_seconds for each in results) / (sum(each.seconds for each in results) or 1.0)
+
+
+def _cards(history: History, chosen: dict[str, Any], seconds: float) -> list[Card]:
+    result = history.results.get(history.chosen or START, Result())
+    before, after = history.start.rewards.get(REWARD), result.scores.rewards.get(REWARD)
+    reward = Card(
+        f"{_part(history).title()} reward",
+        None if after is None else words.reward(after, before),
+        before=None if before is None or after is None else words.reward(before, after),
+        detail=f"start → round {history.chosen}, on {words.count(result.scores.num_prompts, 'prompt')}",
+    )
+    verdict, evaluation = Card("Verdict"), chosen.get("evaluation")
+    if history.stop and not evaluation:
+        verdict = Card("Verdict", "none", detail="no model was compared on evaluation prompts")
+    if evaluation and chosen.get("choice"):
+        before, after = evaluation["baseline_reward"], evaluation["policy_reward"]
+        prompts = words.count(evaluation["num_prompts"], "evaluation prompt")
+        verdict = Card(
+            f"Verdict: {chosen['choice']['verdict']}",
+            words.reward(after, before),
+            before=words.reward(before, after),
+            detail=f"mean reward on {prompts}; win rate {words.percent(evaluation['win_rate'], 0)}",
+        )
+    drift = None if result.kept_drift is None else f"{result.kept_drift:.3f}"
+    limit = "" if history.max_drift is None else f"; limit {history.max_drift:g}"
+    measuring = (
+        f"; {words.percent(measuring_fraction(history), 0)} measuring" if measuring_fraction(history) else ""
+    )
+    return [
+        verdict,
+        reward,
+        Card("Drift", drift, detail=f"nats per token on ordinary prompts{limit}"),
+        Card(
+            "Wall time",
+            words.duration(seconds),
+            detail=words.count(len(history.results), "round") + measuring,
+        ),
+    ]
+
+
+def _figures(history: History, chosen: dict[str, Any]) -> list[Figure]:
+    """The training reward first."""
+    results, start = history.results, history.start
+
+    def figure(
+        title: str, at_start: float | None, value: Callable[[Result], float | None], caption: str, **more: Any
+    ):
+        values = {START: at_start} | {number: value(result) for number, result in results.items()}
+        known = {number: each for number, each in values.items() if each is not None}
+        return [_against_time(history, title, known, caption, **more)] if known.keys() - {START} else []
+
+    def reward_figure(name: str, title: str, caption: str, **more: Any) -> list[Figure]:
+        errors = {number: history.scores_of(number).errors.get(name, 0.0) for number in (START, *results)}
+        return figure(
+            title,
+            start.rewards.get(name),
+            lambda r: r.scores.rewards.get(name),
+            caption,
+            errors=errors,
+            **more,
+        )
+
+    figures = reward_figure(
+        REWARD,
+        f"{_part(history).title()} reward",
+        "The mean over fixed prompts and seeds. The band is one standard error. The ring marks the result.",
+        size=(960.0, 300.0),
+    )
+    for name in dict.fromkeys(name for result in results.values() for name in result.scores.rewards if name):
+        figures += reward_figure(
+            name, f"Second opinion: {name}", "A reward that never trains, on the same responses."
+        )
+    caption = "KL from the starting model on ordinary prompts, in nats per token, after any scaling."
+    figures += figure("Drift", 0.0, lambda r: r.kept_drift, caption, limit=history.max_drift)
+    figures += figure(
+        "Length", start.tokens, lambda r: r.scores.tokens, "Mean tokens of a held-out response."
+    )
+    candidates = max((each.num_candidates or 0 for each in results.values()), default=0)
+    caption = f"Distinct responses among the {words.number(candidates)} that each round sampled for a training prompt."
+    return figures + figure("Diversity", None, lambda r: r.distinct, caption)
+
+
+def _against_time(
+    history: History,
+    title: str,
+    values: dict[int, float],
+    caption: str,
+    errors: dict[int, float] | None = None,
+    limit: float | None = None,
+    size: tuple[float, float] = (400.0, 226.0),
+) -> Figure:
+    results, errors = history.results, errors or {}
+    ends = dict(
+        zip(
+            (START, *results),
+            itertools.accumulate([0.0, *(r.seconds for r in results.values())]),
+            strict=True,
+        )
+    )
+    total = max(ends.values()) or 1.0
+    unit, seconds = ("hours", 3600) if total > 7200 else ("minutes", 60) if total > 120 else ("seconds", 1)
+    points = {number: (ends[number] / seconds, value) for number, value in values.items()}
+    heights = [value + side * errors.get(number, 0.0) for number, value in values.items() for side in (-1, 1)]
+    low, high = min(heights), max(heights + ([limit] if limit else []))
+    margin = 0.1 * (high - low) or abs(high) / 2 or 0.5
+    right = total / seconds
+    frame = Frame(
+        (-0.02 * right, 1.03 * right),
+        (max(low - margin, 0.0) if low >= 0 else low - margin, high + margin),
+        *size,
+    )
+    discarded = [number for number in points if number and results[number].harm]
+    kept = [number for number in points if number not in discarded]
+    marks = {
+        number: plane.Mark(*point, str(number or "start"), f"{_model_name(number)}: {words.number(point[1])}")
+        for number, point in points.items()
+    }
+    line = [points[number] for number in kept]
+    body = frame.axes(f"wall time in {unit}")
+    if any(errors.values()):
+        lows, highs = ([values[number] + side * errors[number] for number in kept] for side in (-1, 1))
+        body += plane.band(frame, [x for x, _ in line], lows, highs, "after")
+    body += plane.line(frame, line, "after")
+    body += plane.marks(frame, [marks[number] for number in kept], "after", "circle")
+    body += plane.marks(frame, [marks[number] for number in discarded], "before", "square")
+    body += plane.ring(frame, *points[history.chosen]) if history.chosen in points else ""
+    # Rounds gather just below a limit, where their numbers would cover its name.
+    body += plane.level(frame, limit, "max_drift") if limit else plane.labels(frame, [*marks.values()], line)
+    legend = (
+        ("after circle", "round", ""),
+        *((("before square", "round that did harm", ""),) if discarded else ()),
+    )
+    return Figure(title, frame.wrap(body, f"{title} against wall time"), legend, caption)
+
+
+def _model_name(number: int) -> str:
+    return f"round {number}" if number else "start"
+
+
+def _followed(root: Place, history: History) -> list[FollowedPrompt]:
+    """The first prompts, which nobody has picked."""
+    prompts_stage, of_start, of_trained = _STAGES[_part(history)]
+    responses: dict[str, list[tuple[int, str, float | None]]] = {}
+    texts: dict[str, str] = {}
+    for number in (START, *history.results):
+        stages, pattern = stored_stages(root / round_name(number or 1)), of_trained if number else of_start
+        for row, reward in _first_rows(stages, prompts_stage, pattern):
+            texts[row.prompt_id] = row.messages[0]["content"] if len(row.messages) == 1 else row.text
+            responses.setdefault(row.prompt_id, []).append((number, row.responses[0], reward))
+    followed = []
+    for prompt_id, rows in itertools.islice(responses.items(), NUM_PROMPTS):
+        changes = []
+        for (text, reward), equal in itertools.groupby(rows, key=lambda each: each[1:]):
+            numbers = [number for number, _, _ in equal]
+            last = f" to {_model_name(numbers[-1])}" if len(numbers) > 1 else ""
+            changes.append(Change(_model_name(numbers[0]) + last, text, reward, history.chosen in numbers))
+        followed.append(FollowedPrompt(prompt_id, texts[prompt_id], changes))
+    return followed
+
+
+def _first_rows(
+    stages: dict[str, list[Place]], prompts: str, pattern: str
+) -> list[tuple[Responses, float | None]]:
+    """Of a model's first shard, each with its first response's reward. Empty for a round that was not measured."""
+    names = (prompts, pattern.format("sample"), pattern.format("score"))
+    if not (names[0] in stages and names[1] in stages):
+        return []
+    sources = [Artifact(stages[name][-1]) for name in names if name in stages]
+    try:
+        rows = read_rows(sources[:2], 0, Responses)
+        scored = read_rows(sources[2:], 0, Scores) if sources[2:] else []
+    except ArtifactError:  # damage is for `rayflow verify` to report, and must not cost the page
+        return []
+    rewards = {row.prompt_id: float(row.rewards[0]) for row in scored}
+    return [(row, rewards.get(row.prompt_id)) for row in rows]

@@ -1,0 +1,238 @@
+"""A job of rounds: sample, train, measure, keep, stop. Its parts are in `pipeline.rounds`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+
+from rich.console import Console
+
+from rayflow.config import RunConfig
+from rayflow.core.formatting import verbatim
+from rayflow.errors import (
+    BudgetError,
+    BusyError,
+    DivergedError,
+    NothingToLearnError,
+    RayflowError,
+    StageError,
+)
+from rayflow.pipeline.execute import Pipeline
+from rayflow.pipeline.plan import Plan, stages_of_parts
+from rayflow.pipeline.progress.listing import RoundListing
+from rayflow.pipeline.progress.monitor import stopwatch
+from rayflow.pipeline.residency import MakeRunner
+from rayflow.pipeline.rounds.budget import TimeBudget, verdict_factor
+from rayflow.pipeline.rounds.decisions import why_stop
+from rayflow.pipeline.rounds.history import SECONDS, Result, Stop, result_note
+from rayflow.pipeline.rounds.job_dir import JobDir
+from rayflow.pipeline.rounds.measuring import measure
+from rayflow.pipeline.rounds.renewal import stamp_of
+from rayflow.pipeline.rounds.weights import delete_unused, finish_scaling, scale_back
+from rayflow.pipeline.stages.drift import POLICY_KL
+from rayflow.pipeline.tracking import Tracking
+from rayflow.report import run_report
+from rayflow.report.rounds import round_line, write_rounds_report
+from rayflow.training.search import DIVERGED
+
+
+@dataclass
+class _Round:
+    """The round that is being computed.
+
+    Attributes:
+        wanted: the stages that the command runs.
+        seconds: gives the time of all commands on it.
+        is_last: the command ends with it, because of `only` or `until`.
+    """
+
+    plan: Plan
+    wanted: Collection[str]
+    tracking: Tracking
+    seconds: Callable[[], float] = lambda: 0.0
+    is_last: bool = False
+
+
+@dataclass
+class RoundLoop:
+    """One command on a job of rounds.
+
+    Attributes:
+        runner: makes each round's runner.
+        held_gpus: see `TimeBudget`.
+        only, until: run only this part of the next round, or that round up to this part.
+    """
+
+    job: JobDir
+    console: Console
+    runner: MakeRunner
+    held_gpus: float = 0.0
+    only: str | None = None
+    until: str | None = None
+    retry_failed: bool = False
+
+    def run(self) -> None:
+        """Run rounds until there is a reason to stop, and evaluate the best one.
+
+        Raises:
+            RayflowError: see the stages. The best model so far stays the job's result.
+        """
+        with self._opened():
+            while (stop := self._why_stop()) is None:
+                with self._next_round() as round_:
+                    try:
+                        self._sample_and_train(round_)
+                        result = self._measure(round_)
+                    except (NothingToLearnError, DivergedError) as error:
+                        result = self._without_model(round_, error)
+                    except BudgetError as error:
+                        stop = self._out_of_budget(error)
+                        break
+                    if result is not None:
+                        self._keep(round_, result)
+                if round_.is_last and (result is None or self._why_stop() is None):
+                    return
+            self._give_verdict(stop)
+
+    @contextmanager
+    def _opened(self) -> Iterator[None]:
+        job, self._has_described = self.job, False
+        try:
+            with job.opened(self.retry_failed), stopwatch(job.root / SECONDS) as spent:
+                self._budget = TimeBudget(
+                    job.config, job.history, spent, self.held_gpus, self._verdict_factor
+                )
+                for number in job.history.results:
+                    self._say(round_line(job.root, job.history, number))
+                delete_unused(job.root, job.history)
+                yield
+        except (KeyboardInterrupt, RayflowError) as error:
+            if job.history.rounds and not isinstance(error, BusyError):
+                write_rounds_report(job.root)
+            if isinstance(error, KeyboardInterrupt | StageError) and (note := result_note(job.root)):
+                self._say(f"The job stopped early, and its result is usable. {note}")
+            raise
+
+    def _verdict_factor(self) -> float:
+        job = self.job
+        return verdict_factor(job.plan(1, evaluated=True), job.plan(1)) if job.history.is_auto else 0.0
+
+    def _why_stop(self) -> Stop | None:
+        job, history = self.job, self.job.history
+        is_begun = len(history.rounds) > len(history.results)
+        return why_stop(job.config, history, job.prompts, job.limits) or (
+            None if is_begun else self._budget.why_stop()
+        )
+
+    @contextmanager
+    def _next_round(self) -> Iterator[_Round]:
+        plan = self.job.begin_round()
+        part = stages_of_parts(plan, self.only, self.until)
+        # A stored round that is only judged again is not the next unfinished one.
+        is_last = part is not None and bool(plan.left())
+        with stopwatch(plan.config.root / SECONDS) as seconds:
+            write_rounds_report(self.job.root)
+            yield _Round(
+                plan, plan.stages if part is None else part, Tracking(plan, self.console), seconds, is_last
+            )
+
+    def _sample_and_train(self, round_: _Round) -> None:
+        """Drift comes next, so that a model is scaled back before anything else is spent on it."""
+        plan = round_.plan
+        finish_scaling(plan)
+        measuring = set(plan.dependents(["train"])) - {"train", POLICY_KL}
+        stages = [name for name in round_.wanted if name not in measuring]
+        self._run(round_, stages, self._budget.checker(plan, round_.seconds))
+        while not self.job.history.continues_harm and scale_back(
+            plan, self.runner(plan.config), self.console
+        ):
+            self._run(round_, [POLICY_KL])
+
+    def _measure(self, round_: _Round) -> Result | None:
+        """None if the command runs only a part of the round."""
+        job, plan = self.job, round_.plan
+        if plan.left(round_.wanted) or self.retry_failed:
+            self._run(round_, round_.wanted)
+        self._report(round_)
+        if plan.left():
+            return None
+        result, job.history.start = measure(plan, job.history, job.plan)
+        return result
+
+    def _without_model(self, round_: _Round, error: StageError) -> Result:
+        """The end of a round that had nothing to train on, or under `auto` diverged. Raises if no model can result."""
+        history, config = self.job.history, round_.plan.config
+        assert isinstance(config, RunConfig)
+        if isinstance(error, DivergedError) and history.is_auto:
+            return Result(
+                untrained=DIVERGED,
+                harm="Its training diverged.",
+                failed=[DIVERGED],
+                learning_rate=min(config.train.rates, default=0.0),
+                stay_close=config.train.stay_close,
+            )
+        if isinstance(error, DivergedError) or history.chosen is None:
+            raise error
+        self._report(round_)
+        return Result(untrained=str(error).partition(" Nothing after ")[0])
+
+    def _out_of_budget(self, error: BudgetError) -> Stop:
+        """Without a model there is no result, and without money for its endpoints the job cannot give a verdict."""
+        if self.job.history.chosen is None or not self._budget.is_spent:
+            raise error
+        return Stop("budget", str(error))
+
+    def _keep(self, round_: _Round, result: Result) -> None:
+        job, history, plan, seconds = self.job, self.job.history, round_.plan, round_.seconds()
+        number = len(history.results) + 1
+        gpu_hours = self._budget.gpu_hours_of(plan, seconds)
+        result = replace(result, stamp=stamp_of(plan), seconds=seconds, gpu_hours=gpu_hours)
+        history.put(replace(history.rounds[number - 1], result=result))
+        history.write(job.root)
+        delete_unused(job.root, history)
+        left = "" if self._why_stop() else self._budget.time_left()
+        self._say(f"{round_line(job.root, history, number)} {left}")
+
+    def _give_verdict(self, stop: Stop) -> None:
+        """Under `auto`, this is the only use of the evaluation prompts."""
+        job, history, number = self.job, self.job.history, self.job.history.chosen
+        if number is None:
+            raise StageError(
+                f"No round of {job.root} has a model, because every training diverged. Try a lower "
+                "train.learning_rate, or train.precision: float32."
+            )
+        if history.is_auto:
+            if (self.only or self.until) not in (None, "evaluate"):
+                return
+            plan = job.evaluated_plan(number)
+            round_ = _Round(plan, plan.stages, Tracking(plan, self.console))
+            if plan.left() or self.retry_failed:
+                self._say(f"Evaluating round {number}.")
+                write_rounds_report(job.root)
+                # A recovered training row would restart a training that later rounds have continued.
+                self._run(round_, set(plan.stages) - set(job.plan(number).stages))
+            self._report(round_)
+        history.stop, history.delivered = stop, sorted({*history.delivered, number})
+        history.write(job.root)
+
+    def _run(self, round_: _Round, stages: Collection[str], check: Callable[[], None] = lambda: None) -> None:
+        plan = round_.plan
+        pipeline = Pipeline(
+            plan,
+            self.runner(plan.config),
+            self.console,
+            round_.tracking.step,
+            listing=RoundListing,
+            check_budget=check,
+        )
+        is_quiet, self._has_described = self._has_described, True
+        pipeline.run((), stages, self.retry_failed, self.job.shared(plan), quiet=is_quiet)
+
+    def _report(self, round_: _Round) -> None:
+        """The report brings the model's card and prompt format, so a model is usable once its round is recorded."""
+        run_report.report(round_.plan)
+        round_.tracking.finish()
+
+    def _say(self, line: str) -> None:
+        self.console.print(verbatim(line.strip()), soft_wrap=True, highlight=False)
