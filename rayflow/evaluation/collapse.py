@@ -26,6 +26,8 @@ PHRASE_RISE = 0.25
 """How much the fraction of prompts whose response has one phrase may rise."""
 PHRASE_MIN_PROMPTS = 10
 """Fewer responses share a phrase by chance."""
+_MAX_QUOTING_FRACTION = 0.1
+"""Of the prompts. Words that more of them get as their response are an instruction's, and not a passage's."""
 
 
 @dataclass(frozen=True)
@@ -48,7 +50,7 @@ class TextStats:
     Attributes:
         mean_words: their mean length.
         repetitive, copied, off_topic: fractions that fail this guard (see `Guards`).
-        duplicated: the fraction that the model also gave, word for word, to another prompt.
+        duplicated: the fraction that the model also gave, word for word, to another prompt. See `_is_duplicate`.
         mean_words_without_loops: the mean length of those that are not repetitive, or of all if there are none.
     """
 
@@ -208,11 +210,26 @@ def _text_stats(rows: Sequence[Responses], topic_column: str | None) -> TextStat
     repetitive, copied, off_topic = (
         float(np.mean([name in each for each in faults])) for name in (REPETITIVE, COPIED, OFF_TOPIC)
     )
+    duplicates = [
+        _is_duplicate(text, row, len(prompts_of[text.strip()]), len(rows))
+        for row in rows
+        for text in row.responses
+    ]
     return TextStats(
         mean_words=float(np.mean(lengths)),
         repetitive=repetitive,
         copied=copied,
         off_topic=off_topic,
-        duplicated=float(np.mean([len(prompts_of[text]) > 1 for text in texts])),
+        duplicated=float(np.mean(duplicates)),
         mean_words_without_loops=float(np.mean(without_loops or lengths)),
     )
+
+
+def _is_duplicate(text: str, row: Responses, num_given: int, num_prompts: int) -> bool:
+    """A quote from the prompt is none: several questions about one passage often have the same answer."""
+    if num_given < 2:
+        return False
+    if num_given > _MAX_QUOTING_FRACTION * num_prompts:
+        return True
+    quote, prompt = (f" {' '.join(split_words(each))} " for each in (text, row.text))
+    return quote not in prompt

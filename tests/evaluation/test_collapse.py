@@ -66,3 +66,18 @@ def test_a_phrase_that_many_responses_share_is_named_but_is_no_sign(after, num_p
     if phrase:
         assert f'100% of responses contain "{phrase}" (before: 0%)' in result.warning
         assert result.summary()["shared_phrase"] == {"text": phrase, "baseline": 0, "policy": 1}
+
+
+@pytest.mark.parametrize(
+    ("response", "duplicated"),
+    [("The old {topic}.", 0.0), ("A new {topic}.", 1.0), ("Use a few words.", 1.0)],
+)
+def test_questions_about_one_passage_may_have_the_same_quote_as_their_answer(response, duplicated):
+    def row(number, template):
+        topic = f"bridge{number // 3}"
+        prompt = f"She crossed the old {topic}. Question {number}: what did she cross? Use a few words."
+        text = template.format(topic=topic)
+        return Responses(prompt_id=str(number), prompt=prompt, messages=(), target=None, responses=(text,))
+
+    result = collapse([(row(number, response), row(number, f"Answer {number}")) for number in range(60)])
+    assert result.policy.duplicated == duplicated
