@@ -102,6 +102,9 @@ def next_round(config: RunConfig, history: History) -> Round:
     tuning = next_tuning(last, last.num_rows, config.train.stay_close, config.limits.max_drift, start_drift)
     rate = tuning.learning_rate
     assert rate is not None
+    if last.is_best and last.scale < 1:
+        # It gained, and its excess is removed. The nights' cut would stall a job that has only touched the limit.
+        rate = max(rate, float(f"{last.learning_rate * last.scale:.2e}"))
     too_high = [each.learning_rate for each in results.values() if each.harm or each.scale < 1]
     if rate > last.learning_rate and (not history.is_auto or rate >= min(too_high, default=math.inf)):
         rate = last.learning_rate

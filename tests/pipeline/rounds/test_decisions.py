@@ -145,6 +145,8 @@ def moved(drift, **more):
         (moved(0.011, failed=["no_gain"]), 2, 2e-5, None),
         (moved(0.02, harm="It lost.", failed=["mean_loss"]), 1, 5e-6, 5e-6),
         (Result(drift=0.2, kept_drift=0.045, scale=0.47, is_best=True), 2, 5e-6, 5e-6),
+        (Result(drift=0.055, kept_drift=0.045, scale=0.9, is_best=True), 2, 9e-6, 9e-6),
+        (Result(drift=0.055, kept_drift=0.045, scale=0.9), 2, 7e-6, 7e-6),
         (Result(untrained="diverged", harm="It diverged.", failed=["diverged"]), 1, 5e-6, 5e-6),
     ],
 )
