@@ -334,6 +334,12 @@ def _model_name(number: int) -> str:
     return f"round {number}" if number else "start"
 
 
+def _span(first: int, last: int) -> str:
+    if first == last:
+        return _model_name(first)
+    return f"rounds {first} to {last}" if first else f"start to round {last}"
+
+
 def _followed(root: Place, history: History) -> list[FollowedPrompt]:
     """The first prompts, which nobody has picked."""
     prompts_stage, of_start, of_trained = _STAGES[_part(history)]
@@ -349,8 +355,7 @@ def _followed(root: Place, history: History) -> list[FollowedPrompt]:
         changes = []
         for (text, reward), equal in itertools.groupby(rows, key=lambda each: each[1:]):
             numbers = [number for number, _, _ in equal]
-            last = f" to {_model_name(numbers[-1])}" if len(numbers) > 1 else ""
-            changes.append(Change(_model_name(numbers[0]) + last, text, reward, history.chosen in numbers))
+            changes.append(Change(_span(numbers[0], numbers[-1]), text, reward, history.chosen in numbers))
         followed.append(FollowedPrompt(prompt_id, texts[prompt_id], changes))
     return followed
 
