@@ -125,6 +125,7 @@ def test_the_metrics_and_the_first_losses_are_as_listed(tmp_path: Path, tiny_mod
     assert listed == {
         *logged,
         "loss/KIND",
+        "custom/NAME",
         "stay_close/kl",
         metrics.PEAK_GPU,
         metrics.WIN_RATE,

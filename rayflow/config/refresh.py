@@ -289,6 +289,11 @@ class RefreshConfig(RunConfig):
     def _samples_once(self) -> RefreshConfig:
         if self.rounds.num != 1:
             raise ValueError("a refresh has one round: remove rounds")
+        if self.loss_reads_sampler:
+            raise ValueError(
+                "train.loss reads the sampler's log-probability of each token, which a table does not store: use "
+                "another loss"
+            )
         return self
 
     @model_validator(mode="after")

@@ -585,6 +585,8 @@ class RunConfig(JobConfig):
             )
         if self.reference.source == "sampler":
             self._check_sampler_is_reference()
+        if self.loss_reads_sampler:
+            self._check_sampler_has_tokens()
         self._check_rounds()
         self._check_engines()
         check_engine_within("reward", self.reward, "compute.score", self.compute.score)
@@ -721,6 +723,24 @@ class RunConfig(JobConfig):
             raise ValueError(
                 f"vLLM cannot sample with an adapter of {reason}, as the trained policy would be: set {key}: "
                 "transformers, or change train.adapter"
+            )
+
+    @property
+    def loss_reads_sampler(self) -> bool:
+        """Whether the loss reads the sampler's log-probability of each token."""
+        return needs(build("loss", self.train.loss)).sampler
+
+    def _check_sampler_has_tokens(self) -> None:
+        obstacles = {
+            f"source '{self.source}'": self.source != "sampled",
+            "sample.sources or an endpoint": self.sample.resolved_sources,
+            "sample.weaker_model": self.sample.weaker_model,
+            "sample.structured_outputs": self.sample.structured_outputs,
+        }
+        if obstacle := next((name for name, is_set in obstacles.items() if is_set), None):
+            raise ValueError(
+                f"train.loss reads the sampler's log-probability of each token, which is not known with {obstacle}: "
+                "remove that, or use another loss"
             )
 
     def _check_sampler_is_reference(self) -> None:

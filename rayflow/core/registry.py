@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import difflib
 import importlib
+import inspect
 import os
 import sys
 from typing import Any
@@ -121,6 +122,8 @@ FAMILIES: dict[str, dict[str, str]] = {
     },
 }
 
+_FUNCTION_LOSS = "rayflow.losses.function:FunctionLoss"
+
 KIND_ALIASES: dict[str, dict[str, str]] = {
     "loss": {"dpo": "sigmoid_norm", "sft": "cross_entropy"},
     "selection": {"rso": "rejection"},
@@ -171,6 +174,8 @@ def resolve(family: str, kind: str) -> type[Any]:
             "or 'your_module:YourClass' for a plugin."
         )
     chosen = load_object(target, f"{family} kind")
+    if family == "loss" and inspect.isroutine(chosen):
+        return load_object(_FUNCTION_LOSS, "loss kind")
     if not hasattr(getattr(chosen, "Config", None), "model_validate"):
         raise ConfigError(
             f"{family} kind '{target}' has no nested class Config(KindOptions), with KindOptions from "
@@ -181,7 +186,8 @@ def resolve(family: str, kind: str) -> type[Any]:
 
 def is_plug_in(part: object) -> bool:
     """Whether a part's class is someone's own, which does not know our exceptions."""
-    return not type(part).__module__.startswith("rayflow.")
+    module = type(part).__module__
+    return not module.startswith("rayflow.") or f"{module}:{type(part).__name__}" == _FUNCTION_LOSS
 
 
 def look_in_current_folder() -> None:

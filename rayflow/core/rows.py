@@ -170,6 +170,13 @@ class Candidates(Row):
 
 
 @dataclass(frozen=True, kw_only=True)
+class TokenLogprobs(Row):
+    """What the sampler adds for a loss that reads them: n arrays [R_i] float32, the terms of `Candidates.logprobs`."""
+
+    token_logprobs: tuple[Float32s, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
 class Thoughts(Row):
     """What stands before each of n responses of a policy that may think first.
 

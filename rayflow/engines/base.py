@@ -80,12 +80,14 @@ class Generation:
     """n candidates of one prompt (see `rows.Candidates` for the fields' meaning and dtypes).
 
     `logprobs` are of the untempered, untruncated policy: what DPO-style losses call log pi(y|x).
+    `token_logprobs` are their terms, one for each token id; see `EngineNeeds`.
     """
 
     responses: tuple[str, ...]
     token_ids: tuple[np.ndarray, ...]
     logprobs: np.ndarray
     finish_reasons: tuple[str, ...]
+    token_logprobs: tuple[np.ndarray, ...] = ()
 
 
 class Engine(Protocol):
@@ -207,6 +209,7 @@ class EngineNeeds:
     Attributes:
         optional_logprobs: `generate` takes one more argument, `logprobs`. If that is False, nobody reads the
             log-probabilities, and an engine for which they cost something may give NaN.
+        reports_token_logprobs: a class attribute: with `logprobs`, it returns `Generation.token_logprobs`.
         local_weights: a class attribute: `model` names weights that can be read here. Otherwise it is only a name, and
             no file of it is checked, fingerprinted or counted in a memory estimate.
         next_token_logprobs: an optional coroutine method. For s sequences of token ids and t token ids it returns
@@ -227,6 +230,7 @@ class EngineNeeds:
     """
 
     optional_logprobs: bool = False
+    reports_token_logprobs: bool = False
     local_weights: bool = True
     next_token_logprobs: Callable[[Sequence[np.ndarray], Sequence[int]], Awaitable[np.ndarray]] | None = None
     stay_resident: Callable[[], None] | None = None

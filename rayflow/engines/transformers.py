@@ -80,6 +80,7 @@ class TransformersEngine:
         max_batch_rows: int = Field(default=128, gt=0)
         trust_remote_code: bool = False
 
+    reports_token_logprobs = True
     structured_outputs = True
 
     def __init__(self, options: Config) -> None:
@@ -270,6 +271,7 @@ class TransformersEngine:
             token_ids=token_ids,
             logprobs=np.where(within, logprobs, 0.0).sum(axis=1, dtype=np.float32),
             finish_reasons=tuple("stop" if each else "length" for each in ended.tolist()),
+            token_logprobs=tuple(row[:size] for row, size in zip(logprobs, lengths, strict=True)),
         )
 
     def close(self) -> None:

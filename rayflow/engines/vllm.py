@@ -95,6 +95,7 @@ class VllmEngine:
         extra: dict[str, Any] = {}
 
     optional_logprobs = True
+    reports_token_logprobs = True
     structured_outputs = True
 
     def __init__(self, options: Config) -> None:
@@ -457,6 +458,10 @@ class VllmEngine:
             token_ids=token_ids,
             logprobs=np.array([output.cumulative_logprob for output in outputs], np.float32),  # None: NaN
             finish_reasons=tuple(output.finish_reason for output in outputs),
+            # With `logprobs=0`, each position has only the drawn token's.
+            token_logprobs=tuple(
+                np.array(each.logprobs.logprobs, np.float32) for each in outputs if each.logprobs
+            ),
         )
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""The interface of a loss. It sees numbers per response and a pair list; never text, models or devices.
+"""The interface of a loss. It sees numbers per response or per token, and a pair list; never text, models or devices.
 
 "norm" in a loss's name means normalised by the reference (SFT) policy, as in the RSO paper. It does not mean
 length-normalised, which is what TRL's loss type `sigmoid_norm` is.
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, Protocol
+from typing import TYPE_CHECKING, Literal, Protocol, TypeAlias, cast
 
 from rayflow.core.options import KindOptions, declared
 from rayflow.errors import StageError
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
 UNITS = ("pairs", "responses", "groups")
 """What one item of a loss may be."""
+
+LossResult: TypeAlias = "Tensor | tuple[Tensor, Mapping[str, Tensor]]"
+"""The loss of every item, alone or with metrics. A metric is logged as the mean of its values over the global batch."""
 
 
 @dataclass(frozen=True)
@@ -47,7 +50,12 @@ class LossInputs:
         unfinished: [m] bool, which responses never came to an answer; None: all did. Their reward is below those of
             the group's answers, however good these are, and their quantile is 0.
         batch_units: how many "pairs", "responses" and "groups" the optimizer step has, of which these inputs may be a
-            part; None: these are all.
+            part; None: these are all. For a loss with `uses_tokens`, also how many "tokens".
+        token_logprobs: [n] float32, nats, the policy's log-probability of each response token, response after response.
+            `logprobs` are their sums. None without `uses_tokens`.
+        token_responses: [n] int64, which response, 0..m-1, each of these tokens belongs to.
+        sampler_logprobs: [n] float32, nats, the same tokens' log-probabilities as the engine reported them, before
+            temperature and truncation; NaN for a target. None without `uses_sampler`.
     """
 
     logprobs: Tensor
@@ -60,6 +68,9 @@ class LossInputs:
     quantiles: Tensor | None = None
     unfinished: Tensor | None = None
     batch_units: Mapping[str, int] | None = None
+    token_logprobs: Tensor | None = None
+    token_responses: Tensor | None = None
+    sampler_logprobs: Tensor | None = None
 
     @property
     def num_groups(self) -> int:
@@ -88,6 +99,8 @@ class Loss(Protocol):
     These are class attributes, or instance attributes where an option decides. What follows may be left out:
 
         uses_quantiles: reads `quantiles`.
+        uses_tokens: reads `token_logprobs` and `token_responses`.
+        uses_sampler: reads `sampler_logprobs` too. The sample stage then stores them.
         uses_rejected: learns from rejected responses too. By default a loss over single responses does not: of given
             data with pairs it gets the preferred ones.
         imitates: learns to say whatever it gets, so that it gets no response without an answer. By default a loss does
@@ -114,8 +127,8 @@ class Loss(Protocol):
 
     def __init__(self, options: KindOptions) -> None: ...
 
-    def __call__(self, inputs: LossInputs) -> Tensor:
-        """Loss of every item: [items] float32."""
+    def __call__(self, inputs: LossInputs) -> LossResult:
+        """Loss of every item: [items] float32. It may come with metrics."""
 
 
 @dataclass(frozen=True)
@@ -134,6 +147,8 @@ class Needs:
     part_units: Mapping[str, str] | None = None
     imitates_chosen: bool = False
     mostly_imitates: bool = False
+    tokens: bool = False
+    sampler: bool = False
 
     @property
     def scores(self) -> bool:
@@ -151,6 +166,8 @@ class _Declaration:
     uses_targets: bool = False
     uses_unpaired: bool = True
     uses_quantiles: bool = False
+    uses_tokens: bool = False
+    uses_sampler: bool = False
     uses_rejected: bool | None = None
     imitates: bool | None = None
     imitates_chosen: bool = False
@@ -180,6 +197,8 @@ def needs(loss: Loss) -> Needs:
         mostly_imitates=own.mostly_imitates,
         unit=own.unit,
         part_units=own.part_units,
+        tokens=own.uses_tokens or own.uses_sampler,
+        sampler=own.uses_sampler,
     )
 
 
@@ -195,13 +214,33 @@ def loss_items(loss: Loss, inputs: LossInputs) -> Tensor:
     Raises:
         StageError: the loss gives another number of them, such as a mean over those that it happens to see.
     """
-    items = loss(inputs)
-    unit = loss.unit
-    wanted = (inputs.units[unit],)
-    if tuple(items.shape) != wanted:
+    return items_and_metrics(loss, inputs)[0]
+
+
+def items_and_metrics(loss: Loss, inputs: LossInputs) -> tuple[Tensor, Mapping[str, Tensor]]:
+    """`loss_items`, and the loss's own metrics."""
+    name = type(loss).__name__
+    items, metrics = split_result(name, loss(inputs))
+    return checked_items(name, items, loss.unit, inputs.units[loss.unit]), metrics
+
+
+def split_result(name: str, result: LossResult) -> tuple[Tensor, Mapping[str, Tensor]]:
+    """The items and the metrics in what the loss of this name has returned. Raises StageError for anything else."""
+    items, metrics = result if isinstance(result, tuple) and len(result) == 2 else (result, {})
+    if not hasattr(items, "shape") or not isinstance(metrics, Mapping):
         raise StageError(
-            f"{type(loss).__name__} must return one number for each of the {wanted[0]} {unit} in the batch, "
-            f"but returned shape {tuple(items.shape)}. Do not sum or average: the trainer does that."
+            f"{name} must return a tensor, or a tensor and a dict of metrics, but returned {type(result).__name__}."
+        )
+    return cast("Tensor", items), metrics
+
+
+def checked_items(name: str, items: Tensor, unit: str, number: int) -> Tensor:
+    """The items of the loss of this name. Raises StageError unless they are `number` many."""
+    if tuple(items.shape) != (number,):
+        raise StageError(
+            f"{name} must return one number for each of the {number} {unit} in the batch, "
+            f"but returned shape {tuple(items.shape)}. Do not sum or average: the trainer does that. "
+            "If its items are something else, set its attribute `unit`."
         )
     return items
 

@@ -7,7 +7,15 @@ from typing import TYPE_CHECKING, Literal
 from pydantic import Field, model_validator
 
 from rayflow.core.options import KindOptions, LossOptions, Options, build
-from rayflow.losses.base import Loss, LossInputs, implicit_rewards, loss_items, needs
+from rayflow.losses.base import (
+    Loss,
+    LossInputs,
+    LossResult,
+    implicit_rewards,
+    items_and_metrics,
+    loss_items,
+    needs,
+)
 from rayflow.losses.groups import sum_by_group
 
 if TYPE_CHECKING:
@@ -85,6 +93,8 @@ class WeightedSum:
         self.uses_reference = any(each.reference for each in read)
         self.uses_rewards = any(each.rewards for each in read)
         self.uses_quantiles = any(each.quantiles for each in read)
+        self.uses_tokens = any(each.tokens for each in read)
+        self.uses_sampler = any(each.sampler for each in read)
         self.uses_rejected = any(each.rejected for each in read)
         self.imitates = any(each.imitates for each in read)
         self.imitates_chosen = any(each.imitates_chosen for each in read)
@@ -92,13 +102,16 @@ class WeightedSum:
         self.uses_unpaired = any(each.unpaired for each in read)
         self.separable = all(each.separable for each in read)
 
-    def __call__(self, inputs: LossInputs) -> Tensor:
-        """Loss of every item of `unit`: float32."""
-        terms = [
-            weight * self._by_own_unit(loss_items(loss, inputs), loss.unit, inputs)
-            for weight, loss in zip(self.weights, self.losses, strict=True)
-        ]
-        return sum(terms[1:], start=terms[0])
+    def __call__(self, inputs: LossInputs) -> LossResult:
+        """Loss of every item of `unit`: float32. With the parts' own metrics, if they have any."""
+        terms: list[Tensor] = []
+        metrics: dict[str, Tensor] = {}
+        for part, weight, loss in zip(self.part_units, self.weights, self.losses, strict=True):
+            items, own = items_and_metrics(loss, inputs)
+            terms.append(weight * self._by_own_unit(items, loss.unit, inputs))
+            metrics |= {f"{part}/{name}": values for name, values in own.items()}
+        total = sum(terms[1:], start=terms[0])
+        return (total, metrics) if metrics else total
 
     def part_sums(self, inputs: LossInputs) -> Tensor:
         """[q]: the sum of each part's items, in the order of `part_units`, without a gradient."""

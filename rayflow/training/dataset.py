@@ -30,9 +30,13 @@ _SCHEMA = pa.schema(
         ("target", pa.int32()),
         ("quantiles", pa.list_(pa.float32())),  # null where the loss reads none
         ("unfinished", pa.list_(pa.int32())),  # positions; null where there is none
+        (
+            "sampler_logprobs",
+            pa.list_(pa.float32()),
+        ),  # response after response; null where the loss reads none
     ]
 )
-_EARLIER = tuple(pa.schema(list(_SCHEMA)[:-missing]) for missing in (1, 2))
+_EARLIER = tuple(pa.schema(list(_SCHEMA)[:-missing]) for missing in (1, 2, 3))
 """Files of earlier versions, from which a training may go on: the last columns are not there."""
 
 
@@ -51,6 +55,7 @@ class TrainingGroup:
         target: position of the supervised target among the k responses, -1 where there is none.
         quantiles: [k] float32, see `LossInputs`; None where the loss reads none.
         unfinished: [u] int32, positions of the responses that never came to an answer; None where all did.
+        sampler_logprobs: [sum of R_i] float32, see `LossInputs`; None where the loss reads none.
     """
 
     prompt_id: str
@@ -62,6 +67,7 @@ class TrainingGroup:
     target: int = -1
     quantiles: np.ndarray | None = None
     unfinished: np.ndarray | None = None
+    sampler_logprobs: np.ndarray | None = None
 
     @property
     def branches(self) -> tuple[np.ndarray, tuple[np.ndarray, ...]]:
@@ -181,6 +187,7 @@ def _to_batch(groups: list[TrainingGroup]) -> pa.RecordBatch:
         [g.target for g in groups],
         [g.quantiles for g in groups],
         [g.unfinished for g in groups],
+        [g.sampler_logprobs for g in groups],
     ]
     return pa.record_batch(
         [pa.array(c, type=f.type) for c, f in zip(columns, _SCHEMA, strict=True)], schema=_SCHEMA
@@ -216,7 +223,7 @@ class GroupFile:
         row = index - (int(self._ends[which]) - batch.num_rows)
         responses = batch.column(2)[row].values
         later = [batch.column(i)[row].values for i in range(7, batch.num_columns)]
-        quantiles, unfinished = [*later, None, None][:2]
+        quantiles, unfinished, sampler_logprobs = [*later, None, None, None][:3]
         return TrainingGroup(
             prompt_id=batch.column(0)[row].as_py(),
             prompt_token_ids=_numbers(batch.column(1)[row].values),
@@ -227,6 +234,7 @@ class GroupFile:
             target=batch.column(6)[row].as_py(),
             quantiles=None if quantiles is None else _numbers(quantiles),
             unfinished=None if unfinished is None else _numbers(unfinished),
+            sampler_logprobs=None if sampler_logprobs is None else _numbers(sampler_logprobs),
         )
 
     def lengths(self) -> GroupLengths:

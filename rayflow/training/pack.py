@@ -79,6 +79,7 @@ class Batch:
         forks: the prompts and branches of the only row, where prompts are shared; None otherwise.
         head_chunks: in how many pieces the logits are computed.
         top_token_ids, top_logprobs: the starting model's distribution at each target, for a KL term (see `kl`).
+        by_token: a policy returns the log-probability of each target, and not their sums.
     """
 
     input_ids: torch.Tensor
@@ -93,6 +94,7 @@ class Batch:
     head_chunks: int
     top_token_ids: torch.Tensor | None = None
     top_logprobs: torch.Tensor | None = None
+    by_token: bool = False
 
     def inputs(self, model: Any) -> dict[str, Any]:
         """What a transformers model is called with. The model is told to attend to such rows."""

@@ -90,12 +90,15 @@ def response_logprobs(model: Any, batch: Batch) -> torch.Tensor:
         batch: see `pack.pack`; on the model's device, or the first of several.
 
     Returns:
-        [m] float32, nats: the sum over the response's tokens, computed with float32 softmax.
+        [m] float32, nats: the sum over the response's tokens, computed with float32 softmax. With
+        `batch.by_token`, [n]: the terms of these sums.
     """
     if not has_plain_head(model.config):
         tokens = token_logprobs(_own_logits(model, batch), batch.targets)
     else:
         tokens = chunked_logprobs(model, _predicting_states(model, batch), batch.targets, batch.head_chunks)
+    if batch.by_token:
+        return tokens
     total = tokens.new_zeros(len(batch.num_tokens))
     return total.index_add(0, batch.owners.to(tokens.device), tokens)
 

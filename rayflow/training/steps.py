@@ -14,6 +14,7 @@ import resource
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -26,15 +27,15 @@ from rayflow.core.rows import StartResponse
 from rayflow.core.schema import from_table
 from rayflow.core.seeds import rng
 from rayflow.errors import DataError, DivergedError
-from rayflow.losses.base import Loss, LossInputs, implicit_rewards, loss_items, needs
-from rayflow.models.chat.multi_turn import is_own
+from rayflow.losses.base import Loss, implicit_rewards, items_and_metrics, loss_items, needs
 from rayflow.storage.paths import local
 from rayflow.training.backends.base import Backend, learning_rate
 from rayflow.training.batches import Batching, MicroStep, OptimizerStep, epoch_plan
-from rayflow.training.dataset import GroupFile, GroupLengths, TrainingGroup
+from rayflow.training.dataset import GroupFile, GroupLengths
+from rayflow.training.global_batch import GlobalBatch
 from rayflow.training.kl import kl_batch
 from rayflow.training.metrics import PEAK_GPU, PEAK_RSS, Metrics, Totals, averages, part_means
-from rayflow.training.pack import Batch, Layout, first_equal, pack, share_common_prefix
+from rayflow.training.pack import Batch, Layout, pack, share_common_prefix
 from rayflow.training.shares import Share, components
 
 if TYPE_CHECKING:
@@ -62,6 +63,7 @@ class Steps:
         options = job.options
         self.options, self.groups, self.backend, self.objective = options, groups, backend, job.objective
         self.loss: Loss = build("loss", options.loss)
+        self._has_metrics = False
         lengths = groups.lengths()
         self.counts = counts(lengths)
         self.units = self.counts[self.loss.unit]
@@ -118,24 +120,25 @@ class Steps:
         """One optimizer step; the metrics are the same on every worker. `on_pass` gets the fraction that is done."""
         started, rank = time.monotonic(), self.backend.rank
         units = {unit: int(count[list(plan.groups)].sum()) for unit, count in self.counts.items()}
-        batch = _GlobalBatch({index: self.groups[index] for index in plan.groups})
-        known = np.zeros(batch.size)
+        batch = GlobalBatch({index: self.groups[index] for index in plan.groups}, needs(self.loss).tokens)
+        known = torch.zeros(batch.size)
         fractions = plan.fractions_done(rank, self.layout.shared)
 
         def forward(micro_step: MicroStep) -> torch.Tensor:
-            logprobs = self.backend.logprobs(self._pack(micro_step, batch))
+            logprobs = self.backend.logprobs(replace(self._pack(micro_step, batch), by_token=batch.by_token))
             on_pass(next(fractions))
             return logprobs
 
         if plan.looks[rank]:
             with torch.no_grad():
                 looked = [(each, forward(each)) for each in plan.looks[rank]]
-            known = self._exchanged(looked, batch)
+            known = torch.from_numpy(self._exchanged(looked, batch))
         micro_steps, scored = plan.micro_steps[rank], []
         for i, micro_step in enumerate(micro_steps):
             logprobs = forward(micro_step)
             loss = logprobs.sum() * 0
             if micro_step.weight:
+                known = known.to(logprobs)
                 inputs = batch.loss_inputs(micro_step.shares, logprobs, known, units)
                 loss = loss + loss_items(self.loss, inputs).sum() / units[self.loss.unit]
             self.backend.backward(loss, i == len(micro_steps) - 1 and not self.ordinary)
@@ -161,6 +164,8 @@ class Steps:
             raise _not_finite("gradient norm", number, self.groups, plan.groups)
         return averages(totals, time.monotonic() - started, self.objective) | {
             **part_means(totals, self.part_units, units),
+            # A worker without groups of its own has not seen whether the loss has metrics.
+            **(self._own_metrics(plan.groups, batch, values, units) if self._has_metrics or not own else {}),
             **memory,
             **ordinary,
             "learning_rate": rate,
@@ -170,12 +175,27 @@ class Steps:
         }
 
     def _token_weight(
-        self, members: Sequence[int], batch: _GlobalBatch, values: torch.Tensor, units: Mapping[str, int]
+        self, members: Sequence[int], batch: GlobalBatch, values: torch.Tensor, units: Mapping[str, int]
     ) -> float:
         """The loss's absolute derivative in each token's log-probability, summed over these groups' tokens."""
         inputs = batch.whole(members, values.detach().requires_grad_(), units)
-        (slopes,) = torch.autograd.grad(loss_items(self.loss, inputs).sum(), inputs.logprobs)
-        return float((slopes.abs() * inputs.num_tokens).sum()) / units[self.loss.unit]
+        read = inputs.logprobs if inputs.token_logprobs is None else inputs.token_logprobs
+        (slopes,) = torch.autograd.grad(loss_items(self.loss, inputs).sum(), read)
+        return (
+            float((slopes.abs() * (1 if batch.by_token else inputs.num_tokens)).sum()) / units[self.loss.unit]
+        )
+
+    def _own_metrics(
+        self, members: Sequence[int], batch: GlobalBatch, values: torch.Tensor, units: Mapping[str, int]
+    ) -> Metrics:
+        """What the loss returns beside its items. Each worker has all numbers, so no names have to be exchanged."""
+        sums: dict[str, np.ndarray] = {}
+        for begin in range(0, len(members), _GROUPS_AT_ONCE):
+            inputs = batch.whole(members[begin : begin + _GROUPS_AT_ONCE], values, units)
+            for name, each in items_and_metrics(self.loss, inputs)[1].items():
+                numbers = torch.as_tensor(each).detach().double()
+                sums[name] = sums.get(name, np.zeros(2)) + (float(numbers.sum()), numbers.numel())
+        return {f"custom/{name}": float(total / number) for name, (total, number) in sums.items() if number}
 
     def _stay_close(self, number: int, own_weight: float) -> float:
         """The step's last pass: one ordinary prompt on each worker. Returns their mean KL per token.
@@ -190,14 +210,14 @@ class Steps:
         backend.backward(self.options.stay_close * weight * nats / num_tokens, True)
         return total / num_tokens
 
-    def _pack(self, micro_step: MicroStep, batch: _GlobalBatch) -> Batch:
+    def _pack(self, micro_step: MicroStep, batch: GlobalBatch) -> Batch:
         groups = ((batch.groups[share.group], share.responses) for share in micro_step.shares)
         branches = [(g.prompt_token_ids, [g.response_token_ids[i] for i in own]) for g, own in groups]
         if self.layout.shared:
             return pack(share_common_prefix(branches), shared=True, head_chunks=micro_step.head_chunks)
         return pack(branches, shared=False, head_chunks=micro_step.head_chunks)
 
-    def _exchanged(self, scored: Sequence[tuple[MicroStep, torch.Tensor]], batch: _GlobalBatch) -> np.ndarray:
+    def _exchanged(self, scored: Sequence[tuple[MicroStep, torch.Tensor]], batch: GlobalBatch) -> np.ndarray:
         """[size] float64, what all workers have computed in these passes; 0 for the other responses."""
         values = np.zeros(batch.size)
         for micro_step, logprobs in scored:
@@ -206,48 +226,15 @@ class Steps:
         return self.backend.add_up(values)
 
     def _totals(
-        self, members: Sequence[int], batch: _GlobalBatch, values: torch.Tensor, units: Mapping[str, int]
+        self, members: Sequence[int], batch: GlobalBatch, values: torch.Tensor, units: Mapping[str, int]
     ) -> Totals:
         """The sums of whole groups for the metrics."""
         inputs = batch.whole(members, values, units)
         implicit = implicit_rewards(self.loss, inputs, getattr(self.options.loss, "gamma", 1.0))
         parts = self.loss.part_sums(inputs).tolist() if self.part_units else ()
-        total = float(loss_items(self.loss, inputs).sum())
-        return Totals.of(inputs, implicit, total, int(self.units[list(members)].sum()), parts)
-
-
-class _GlobalBatch:
-    """The groups of one optimizer step, and a place for each response in one vector; equal ones read the first's."""
-
-    def __init__(self, groups: dict[int, TrainingGroup]) -> None:
-        self.groups, self.size = groups, 0
-        self._starts: dict[int, int] = {}
-        self._sources: dict[int, np.ndarray] = {}
-        for index, group in groups.items():
-            self._starts[index], self._sources[index] = (
-                self.size,
-                self.size + first_equal(group.response_token_ids),
-            )
-            self.size += len(group.response_token_ids)
-
-    def places(self, shares: Sequence[Share]) -> list[int]:
-        """Of the responses of a pass, in its order."""
-        return [self._starts[share.group] + i for share in shares for i in share.responses]
-
-    def loss_inputs(
-        self, shares: Sequence[Share], logprobs: torch.Tensor, known: np.ndarray, units: Mapping[str, int]
-    ) -> LossInputs:
-        """The whole groups of a pass: its own `logprobs` [m], and `known` [size] for their other responses."""
-        places = torch.tensor(self.places(shares), device=logprobs.device)
-        values = torch.from_numpy(known).to(logprobs).index_copy(0, places, logprobs)
-        return self.whole([share.group for share in shares], values, units)
-
-    def whole(self, members: Sequence[int], values: torch.Tensor, units: Mapping[str, int]) -> LossInputs:
-        """What a loss sees of these groups, given the numbers of all responses [size]."""
-        groups = [self.groups[index] for index in members]
-        sources = torch.from_numpy(np.concatenate([self._sources[index] for index in members]))
-        num_tokens = torch.tensor([int(is_own(ids).sum()) for g in groups for ids in g.response_token_ids])
-        return loss_inputs(groups, values.index_select(0, sources.to(values.device)), num_tokens, units)
+        items, metrics = items_and_metrics(self.loss, inputs)
+        self._has_metrics |= bool(metrics)
+        return Totals.of(inputs, implicit, float(items.sum()), int(self.units[list(members)].sum()), parts)
 
 
 def _not_finite(what: str, number: int, groups: GroupFile, members: Sequence[int]) -> DivergedError:
@@ -270,38 +257,6 @@ def counts(lengths: GroupLengths) -> dict[str, np.ndarray]:
 def units_of(loss: Loss, lengths: GroupLengths) -> np.ndarray:
     """Loss units of every group: [g] int64."""
     return counts(lengths)[loss.unit]
-
-
-def loss_inputs(
-    groups: list[TrainingGroup],
-    logprobs: torch.Tensor,
-    num_tokens: torch.Tensor,
-    units: Mapping[str, int] | None = None,
-) -> LossInputs:
-    """What a loss sees of a batch of groups, on the device of `logprobs` [m]; `units` are the optimizer step's."""
-    sizes = np.array([len(g.response_token_ids) for g in groups])
-    offsets = np.cumsum(sizes) - sizes
-    pairs = [g.pairs + offset for g, offset in zip(groups, offsets, strict=True)]
-    arrays = {
-        "ref_logprobs": np.concatenate([g.ref_logprobs for g in groups]).astype(np.float32),
-        "rewards": np.concatenate([g.rewards for g in groups]).astype(np.float32),
-        "groups": np.repeat(np.arange(len(groups)), sizes),
-        "pairs": np.concatenate(pairs).astype(np.int64),
-    }
-    quantiles = [g.quantiles for g in groups if g.quantiles is not None]
-    if len(quantiles) == len(groups):  # of all, or of none
-        arrays["quantiles"] = np.concatenate(quantiles).astype(np.float32)
-    silent = [
-        g.unfinished + offset for g, offset in zip(groups, offsets, strict=True) if g.unfinished is not None
-    ]
-    if silent:
-        arrays["unfinished"] = np.isin(np.arange(sizes.sum()), np.concatenate(silent))
-    targets = [g.target + offset if g.target >= 0 else -1 for g, offset in zip(groups, offsets, strict=True)]
-    arrays["targets"] = np.array(targets, dtype=np.int64)
-    tensors = {name: torch.from_numpy(array).to(logprobs.device) for name, array in arrays.items()}
-    return LossInputs(
-        logprobs=logprobs, num_tokens=num_tokens.to(logprobs.device), batch_units=units, **tensors
-    )
 
 
 def peak_memory() -> np.ndarray:

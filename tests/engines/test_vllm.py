@@ -66,6 +66,12 @@ class TestEngine:
         np.testing.assert_allclose(made.logprobs, expected, atol=1e-3)
         assert made.logprobs.dtype == np.float32
 
+    async def test_each_token_has_its_log_probability(self, engine: VllmEngine, forward_logprobs) -> None:
+        made = await sample(engine, num_candidates=2)
+        for ids, logprobs in zip(made.token_ids, made.token_logprobs, strict=True):
+            prefixes = [ids[: end + 1] for end in range(len(ids))]
+            np.testing.assert_allclose(logprobs.cumsum(), forward_logprobs(PROMPTS[0], prefixes), atol=1e-3)
+
     async def test_eos_is_kept_once_and_named_by_the_finish_reason(
         self, engine: VllmEngine, forward_logprobs: ForwardLogprobs
     ) -> None:

@@ -27,10 +27,10 @@ from rayflow.pipeline.stages.reference import PairedTokens, ReferenceStage, Samp
 from rayflow.pipeline.stages.train import _group
 from rayflow.storage.files import read_json
 from rayflow.training.dataset import GroupFile, TrainingGroup
+from rayflow.training.global_batch import loss_inputs
 from rayflow.training.pack import pack
 from rayflow.training.reference import ReferenceScorer
 from rayflow.training.scorers import response_logprobs
-from rayflow.training.steps import loss_inputs
 from tests.conftest import build_tiny_model
 from tests.pipeline.helpers import tables
 

@@ -21,7 +21,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.train import training_groups
 from rayflow.pipeline.tables import read_tables
 from rayflow.tools.export import write_trl
-from rayflow.training.steps import loss_inputs
+from rayflow.training.global_batch import loss_inputs
 from tests.conftest import build_tiny_model
 from tests.pipeline.conftest import NUM_PROMPTS, cheerful
 from tests.pipeline.evaluation_helpers import NUM_PROMPTS as NUM_EVALUATED

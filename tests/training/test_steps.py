@@ -16,13 +16,14 @@ from rayflow.training.backends.single import PlainBackend
 from rayflow.training.batches import MicroStep, OptimizerStep
 from rayflow.training.checkpoints import FolderStore
 from rayflow.training.dataset import GroupFile, TrainingGroup, write_groups
+from rayflow.training.global_batch import loss_inputs
 from rayflow.training.loop import train
 from rayflow.training.metrics import read_metrics
 from rayflow.training.pack import Layout, lengths_of, pack, share_common_prefix
 from rayflow.training.reference import ReferenceScorer
 from rayflow.training.scorers import response_logprobs
 from rayflow.training.shares import Share
-from rayflow.training.steps import Steps, loss_inputs
+from rayflow.training.steps import Steps
 from tests.losses.helpers import every_loss
 from tests.training.helpers import (
     gradients,

@@ -461,6 +461,7 @@ def _further_draw(
         seed=sample.seed,
         pool=sample.pool,
         logprobs=sample.logprobs,
+        by_token=sample.by_token,
         chat=sample.chat,
         side=sample.side,
         origin=sample.origin,

@@ -86,6 +86,7 @@ def _of_models(config: RunConfig) -> list[ShardStage]:
         "seed": sampling_seed_of(config),
         "pool": config.compute.sample,
         "logprobs": _share_of_logprobs(config),
+        "by_token": config.loss_reads_sampler,
         "chat": config.chat,
     }
 
@@ -109,17 +110,21 @@ def _of_models(config: RunConfig) -> list[ShardStage]:
 
 
 def with_head_dtype(config: RunConfig, engine: KindOptions) -> KindOptions:
-    """An engine of the run, as exact as a trainer where the sampler's log-probabilities are the reference's.
+    """An engine of the run, as exact as a trainer where the sampler's log-probabilities reach the loss.
 
     That holds for evaluations too. The baseline then shares the sampler's engine, and both sides are computed alike.
     """
-    if config.reference.source == "sampler" and getattr(engine, "head_dtype", "") is None:
+    if _trains_on_logprobs(config) and getattr(engine, "head_dtype", "") is None:
         return engine.model_copy(update={"head_dtype": "float32"})
     return engine
 
 
 def _share_of_logprobs(config: RunConfig) -> float:
     """Of how many prompts the sampler's log-probabilities are read: by the reference, or by the report beside it."""
-    if config.sample.logprobs == "always" or config.reference.source == "sampler":
+    if config.sample.logprobs == "always" or _trains_on_logprobs(config):
         return 1.0
     return config.reference.check_fraction
+
+
+def _trains_on_logprobs(config: RunConfig) -> bool:
+    return config.reference.source == "sampler" or config.loss_reads_sampler

@@ -19,7 +19,7 @@ from rayflow.config.reward import RewardConfig
 from rayflow.config.sample import ThoughtsMode
 from rayflow.core.options import KindOptions, build
 from rayflow.core.registry import resolve
-from rayflow.core.rows import Candidates, Failure, Origins, Prompt, Row, SourceNotes, Thoughts
+from rayflow.core.rows import Candidates, Failure, Origins, Prompt, Row, SourceNotes, Thoughts, TokenLogprobs
 from rayflow.core.schema import view
 from rayflow.core.seeds import in_share, sampling_seed
 from rayflow.endpoints.estimate import Calls
@@ -84,6 +84,7 @@ class SampleStage(ShardStage):
         side: of a comparison, whose draws must not hang together with the other side's; "" outside of one.
         logprobs: share of the prompts of whose candidates somebody reads the sampler's log-probabilities. An engine for
             which they cost something may leave out the others', which are NaN then. No response depends on it.
+        by_token: each token's log-probability is stored too.
         origin: None where the model's responses are its own candidates, or are evaluated.
         bundled: the prompts came with rayflow. They are chats if the model has a template, and one that does not fit
             the model is dropped.
@@ -97,6 +98,7 @@ class SampleStage(ShardStage):
     """The model is another stage's product, whose fingerprint already stands for its content."""
     side: str = ""
     logprobs: float = 1.0
+    by_token: bool = False
     chat: ChatOptions = AS_GIVEN
     origin: Origin | None = None
     bundled: bool = False
@@ -107,7 +109,8 @@ class SampleStage(ShardStage):
     def writes(self) -> type[Row]:
         """With the thoughts where they are told from the answers, and the origins where there are any."""
         origins = () if self.origin is None else (Origins, SourceNotes)
-        return view(Candidates, Thoughts if self.chat.thoughts else None, *origins)
+        tokens = TokenLogprobs if self.by_token else None
+        return view(Candidates, Thoughts if self.chat.thoughts else None, tokens, *origins)
 
     @property
     def models(self) -> tuple[str, ...]:
@@ -149,6 +152,11 @@ class SampleStage(ShardStage):
             engine = build("engine", self.engine_options)
             engine.setup(self.origin.name)
             engine.close()
+        if self.by_token and (self.reencodes or not self._declared.reports_token_logprobs):
+            raise ConfigError(
+                "train.loss reads the sampler's log-probability of each token. That needs the engine vllm or "
+                "transformers, and a sample.model with the policy's tokenizer."
+            )
         if (outputs := self.sampling.structured_outputs) is not None:
             if not self._declared.structured_outputs:
                 raise ConfigError(
@@ -223,6 +231,7 @@ class SampleStage(ShardStage):
             "sample": sampling,
             "seed": self.seed,
             **({"side": self.side} if self.side else {}),
+            **({"by_token": True} if self.by_token else {}),
             **self.chat.part(),
             **({} if self._declared.local_weights else {"model": self.model}),
         }
@@ -325,6 +334,7 @@ class SampleStage(ShardStage):
             "logprobs": made.logprobs,
             "finish_reasons": said.endings(made.finish_reasons),
             **(thoughts if self.chat.thoughts else {}),
+            **({"token_logprobs": made.token_logprobs} if self.by_token else {}),
         }
 
     async def _generate(
@@ -348,6 +358,9 @@ class SampleStage(ShardStage):
             return failure_of(row.prompt_id, "sampling failed", error)
         if wrong := _incomplete(made, sampling.num_candidates):
             return failure_of(row.prompt_id, "engine gave no whole candidates", wrong)
+        if self.by_token and [*map(len, made.token_logprobs)] != [*map(len, made.token_ids)]:
+            detail = "token_logprobs does not have one number for each token id"
+            return failure_of(row.prompt_id, "engine gave no whole candidates", detail)
         if not self.chat.thoughts:
             return ids, made, Said.answers_alone(made.responses)
         tokenizer, is_chat = self._engine.tokenizer, row.prompt is None
@@ -460,6 +473,7 @@ def _by_candidate(row: Any) -> dict[str, Any]:
     """The columns of a row that have one value for each candidate."""
     names = ["responses", "token_ids", "logprobs", "finish_reasons"]
     names += ["thoughts", "thought_tokens"] if isinstance(row, Thoughts) else []
+    names += ["token_logprobs"] if isinstance(row, TokenLogprobs) else []
     names += ["origins", "origin_models"] if isinstance(row, Origins) and row.origins else []
     return {name: vars(row)[name] for name in names}
 

@@ -17,10 +17,19 @@ import pyarrow.parquet as pq
 
 from rayflow.core.formatting import verbatim
 from rayflow.core.options import build
-from rayflow.core.rows import EncodedTarget, Endings, Row, Scores, StartResponse, never_answered
+from rayflow.core.rows import (
+    EncodedTarget,
+    Endings,
+    Row,
+    Scores,
+    StartResponse,
+    TokenLogprobs,
+    never_answered,
+)
 from rayflow.core.schema import view
 from rayflow.errors import DataError, NothingToLearnError
 from rayflow.losses.base import Needs, needs
+from rayflow.models.chat.multi_turn import is_own
 from rayflow.models.loading import ranker_form
 from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import read_config
@@ -249,7 +258,11 @@ def training_groups(sources: list[Artifact], wanted: Needs) -> Iterator[Training
         DataError: a group lacks the rewards that the loss reads.
     """
     columns = view(
-        PairedTokens, Endings, RefLogprobs if wanted.reference else None, Scores if wanted.scores else None
+        PairedTokens,
+        Endings,
+        RefLogprobs if wanted.reference else None,
+        Scores if wanted.scores else None,
+        TokenLogprobs if wanted.sampler else None,
     )
     for index in each_shard(sources):
         targets = {}
@@ -290,6 +303,9 @@ def _group(row: Any, places: np.ndarray) -> TrainingGroup:
     position = {int(candidate): place for place, candidate in enumerate(kept)}
     pairs = [[position[int(i)] for i in pair] for pair in row.pairs]
     silent = np.flatnonzero(never_answered(row.finish_reasons)[kept]) if row.finish_reasons else ()
+    sampler_logprobs = None
+    if isinstance(row, TokenLogprobs):
+        sampler_logprobs = np.concatenate([np.zeros(0, np.float32), *(row.token_logprobs[i] for i in kept)])
     return TrainingGroup(
         prompt_id=row.prompt_id,
         prompt_token_ids=row.prompt_token_ids,
@@ -298,11 +314,15 @@ def _group(row: Any, places: np.ndarray) -> TrainingGroup:
         ref_logprobs=row.ref_logprobs[places] if isinstance(row, RefLogprobs) else unknown,
         pairs=np.array(pairs, dtype=np.int32).reshape(-1, 2),
         unfinished=np.array(silent, np.int32) if len(silent) else None,
+        sampler_logprobs=sampler_logprobs,
     )
 
 
 def _with_target(group: TrainingGroup, target: np.ndarray) -> TrainingGroup:
     """The group with its target [R] int32 as one more response, in no pair, without reward and reference."""
+    if group.sampler_logprobs is not None:
+        unknown = np.full(int(is_own(target).sum()), np.nan, np.float32)
+        group = replace(group, sampler_logprobs=np.append(group.sampler_logprobs, unknown))
     return replace(
         group,
         response_token_ids=(*group.response_token_ids, target),
