@@ -126,7 +126,7 @@ def test_every_command_means_the_best_round(ended, tmp_path):
     assert json.loads(command("lineage", root, pairs[0]["pair_id"], "--json"))["run"]["name"] == "round-5"
     assert "all intact" in command("verify", root)
     status = command("status", root)
-    assert "finished at" in status and best in status and "gained nothing" in status
+    assert "finished at" in status and best in status and "no clear gain" in status
     write_tickets(tmp_path / "new.jsonl", range(300, 400))
     command("generate", root, "--data", tmp_path / "new.jsonl", "--output", tmp_path / "answers.jsonl")
     assert (tmp_path / "answers.jsonl").read_text().count(' good"') > 75
@@ -159,7 +159,8 @@ def test_an_adapter_is_merged_from_the_best_round(job, tmp_path):
 
 @pytest.mark.parametrize("num", ["auto", 4])
 def test_a_solved_task_ends_the_job_well(job, num):
-    summary = rayflow.run(with_pairs(job(0.3, 1.0)), {"rounds.num": num}, quiet=True).summary
+    rayflow.run(with_pairs(job(0.3, 1.0)), {"rounds.num": num}, quiet=True)
+    summary = rayflow.open("runs/job").summary
     assert (summary["best_round"], summary["stop"]["reason"], len(summary["rounds"])) == (
         1,
         "nothing_to_learn",

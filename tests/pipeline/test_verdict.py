@@ -128,8 +128,10 @@ def test_a_copy_of_the_start_is_neither_evaluated_nor_called_trained(run):
 
 def test_a_round_that_adds_nothing_keeps_the_gain_of_the_one_before(run):
     summary, said = run(lambda i, trained: str(i * bool(trained)), SEARCH | {"rounds.num": 2})
-    second = summary["rounds"][1]["choice"]
-    assert (summary["best_round"], second["better"], second["learning_rate"]) == (1, True, None)
+    job = rayflow.open("runs/r").summary
+    second = job["rounds"][1]["choice"]
+    assert (job["best_round"], second["better"], second["learning_rate"]) == (1, True, None)
+    assert summary["choice"] == job["rounds"][0]["choice"]
     assert "round 2: reward 1, win rate 100.0%" in said and "The trained model is better" in published()
 
 

@@ -150,11 +150,11 @@ def why_stop(config: RunConfig, history: History, prompts: str, limits: str) -> 
         return Stop(
             "drift",
             f"The model has reached the drift limit of {config.limits.max_drift:g}, and {count(patience, 'round')} "
-            "gained nothing within it. A higher evaluate.limits.max_drift continues the job.",
+            "brought no clear gain within it. A higher evaluate.limits.max_drift continues the job.",
         )
     return Stop(
         "no_gain",
-        f"The last {count(patience, 'round')} gained nothing. More prompts or a higher rounds.patience continue "
+        f"The last {count(patience, 'round')} brought no clear gain. More prompts or a higher rounds.patience continue "
         "the job.",
     )
 
