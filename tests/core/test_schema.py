@@ -42,6 +42,7 @@ VALUES = {
     "responses": st.lists(TEXT, max_size=3).map(tuple),
     "token_ids": st.lists(INTS, max_size=3).map(tuple),
     "logprobs": SINGLE,
+    "token_logprobs": st.lists(SINGLE, max_size=3).map(tuple),
     "finish_reasons": st.lists(st.sampled_from(["stop", "length", "thinking"]), max_size=3).map(tuple),
     "thoughts": st.lists(TEXT, max_size=3).map(tuple),
     "thought_tokens": INTS,
