@@ -15,13 +15,14 @@ NAVIGATION = {
     "Score responses": """rayflow/rewards/README rayflow/rewards/verifiers/README rayflow/rewards/verifiers/code
         rayflow/rewards/verifiers/constraints rayflow/rewards/verifiers/tool_call rayflow/rewards/judge/README
         rayflow/tools/check_judge/README rayflow/rewards/guards rayflow/rewards/by_task rayflow/rewards/chain""",
-    "Train": """rayflow/training/search rayflow/selection/README rayflow/losses/README rayflow/training/README
-        rayflow/training/lora rayflow/training/memory rayflow/training/passes rayflow/training/saved_models
-        rayflow/pipeline/rounds""",
+    "Train": """rayflow/training/search rayflow/selection/README rayflow/losses/README rayflow/losses/custom
+        rayflow/training/README rayflow/training/lora rayflow/training/memory rayflow/training/passes
+        rayflow/training/saved_models rayflow/pipeline/rounds/README""",
     "Inspect a result": """rayflow/pipeline/README rayflow/viewer/README rayflow/evaluation/README
         rayflow/study/README""",
-    "Scale": """cluster/README cluster/gpus rayflow/pipeline/CAPACITY cluster/submit cluster/kubernetes cluster/images
-        cluster/slurm cluster/monitoring cluster/security rayflow/storage/README""",
+    "Scale": """cluster/README cluster/gpus rayflow/pipeline/CAPACITY rayflow/pipeline/resident_workers
+        cluster/submit cluster/kubernetes cluster/images cluster/slurm cluster/monitoring cluster/security
+        rayflow/storage/README""",
     "Run every night": """rayflow/refresh/README rayflow/refresh/data rayflow/refresh/continual
         rayflow/schedule/README rayflow/notifications/README""",
     "Reference": """rayflow/config/README rayflow/config/REFERENCE rayflow/python rayflow/UPGRADING""",

@@ -57,7 +57,7 @@ def run(
         quiet: print nothing; else progress goes to standard output, in a notebook below the cell.
 
     Returns:
-        The run. Of a fixed number of rounds, the best round. Under `num: auto`, the whole job, which stands for
+        The run. Of a fixed number of rounds it is the best round. With `auto` it is the whole job, which stands for
         its best round.
 
     Raises:
