@@ -234,7 +234,7 @@ def test_short_prompts_are_sampled_again_as_shown() -> None:
     [
         ("select: {beta: auto}", {"select"}),
         ("select: {ceiling: 1", {"resample-3"}),
-        ("kind: weighted_sum", set()),
+        ("kind: weighted_sum\n", set()),
     ],
 )
 def test_settings_of_the_methods_page_are_understood(beginning: str, stages: set[str]) -> None:
