@@ -63,6 +63,7 @@ def prepare(arguments: argparse.Namespace, folder: Path) -> None:
         "num_prompts": arguments.rounds * PROMPTS_PER_ROUND,
         "num_candidates": 4,
         "prompts_per_step": PROMPTS_PER_ROUND,
+        "kv_cache_gib": None,
     }
     job.prepare(argparse.Namespace(**vars(arguments), **sizes), folder)
 
