@@ -17,9 +17,9 @@ pytestmark = [pytest.mark.trainer, pytest.mark.slow]
 
 
 def test_two_workers_are_killed_and_one_goes_on(
-    bucket, proxy, prompt_file, tiny_model, tmp_path, monkeypatch
+    bucket, proxy, prompt_file, tiny_model, tmp_path, ray_home, monkeypatch
 ):
-    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("HOME", str(ray_home))
     on_disk = rayflow.run(small_settings(tmp_path, prompt_file, tiny_model), until="train", quiet=True)
     settings = all_in(bucket, prompt_file, tiny_model)
     del settings["prompts"]["evaluation"]
