@@ -16,6 +16,7 @@ import pyarrow.parquet as pq
 from rayflow.config import PromptSource
 from rayflow.sources.files.csv_reader import SheetRow
 from rayflow.sources.files.locate import data_files, read_rows
+from rayflow.sources.files.number_formats import ErrorCell
 from rayflow.sources.files.suffixes import form_of
 
 Row = dict[str, Any]
@@ -56,13 +57,13 @@ class InputTable:
         }
 
     def for_arrow(self, row: Row) -> Row:
-        """`typed`. A spreadsheet gives a time of midnight as a date, which would not fit its column."""
+        """`typed`. A spreadsheet gives a time of midnight as a date, which would not fit its column, like #N/A."""
         dates = (
             name for name, cell in row.items() if self.form == "spreadsheet" and type(cell) is datetime.date
         )
-        return self.typed(row) | {
-            name: datetime.datetime.combine(row[name], datetime.time()) for name in dates
-        }
+        errors = dict.fromkeys(name for name, cell in row.items() if isinstance(cell, ErrorCell))
+        times = {name: datetime.datetime.combine(row[name], datetime.time()) for name in dates}
+        return self.typed(row) | errors | times
 
     @cached_property
     def _parsers(self) -> dict[str, Callable[[str], Any]]:

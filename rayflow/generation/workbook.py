@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import datetime
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from decimal import Decimal
+from functools import cache
 from itertools import chain
 from pathlib import Path
 from typing import Any
 
 from rayflow.errors import DataError
+from rayflow.sources.files.number_formats import Formatted
 from rayflow.sources.metadata import json_text, json_value
 
 _EXACT = 10**15
@@ -19,6 +21,7 @@ _DATE_FORMATS = {
     datetime.datetime: "yyyy-mm-dd hh:mm:ss",
     datetime.date: "yyyy-mm-dd",
     datetime.time: "hh:mm:ss",
+    datetime.timedelta: "[h]:mm:ss",
 }
 
 
@@ -28,7 +31,7 @@ def write_workbook(names: list[str], rows: Iterable[dict[str, Any]], path: Path)
 
     with Workbook(path, {"constant_memory": True, "use_zip64": True}) as book:
         sheet = book.add_worksheet()
-        formats = {kind: book.add_format({"num_format": text}) for kind, text in _DATE_FORMATS.items()}
+        formats = cache(lambda text: book.add_format({"num_format": text}))
         lines: Iterable[list[Any]] = chain([names], ([row.get(name) for name in names] for row in rows))
         for number, cells in enumerate(lines):
             for place, cell in enumerate(cells):
@@ -40,18 +43,21 @@ def write_workbook(names: list[str], rows: Iterable[dict[str, Any]], path: Path)
                     )
 
 
-def _write_cell(sheet: Any, position: tuple[int, int], cell: Any, formats: dict[type, Any]) -> int:
+def _write_cell(sheet: Any, position: tuple[int, int], cell: Any, formats: Callable[[str], Any]) -> int:
     """Returns XlsxWriter's error code."""
     if cell is None or (isinstance(cell, float) and math.isnan(cell)):
         return 0
     if isinstance(cell, bool):
         return sheet.write_boolean(*position, cell)
+    if isinstance(cell, Formatted):
+        return sheet.write_number(*position, cell, formats(cell.number_format))
     limit = math.inf if isinstance(cell, float) else _EXACT
     if isinstance(cell, int | float | Decimal) and math.fabs(cell) < limit:
         return sheet.write_number(*position, cell)
-    kind = next((each for each in formats if isinstance(cell, each)), None)
-    if kind is not None and getattr(cell, "tzinfo", None) is None:  # Excel has no time zones
-        return sheet.write_datetime(*position, cell, formats[kind])
+    kind = next((each for each in _DATE_FORMATS if isinstance(cell, each)), None)
+    # Excel has no time zones, and no dates before 1900.
+    if kind is not None and getattr(cell, "tzinfo", None) is None and getattr(cell, "year", 1900) >= 1900:
+        return sheet.write_datetime(*position, cell, formats(_DATE_FORMATS[kind]))
     text = json_text(cell) if isinstance(cell, list | dict) else str(json_value(cell))
     if text.startswith("<r>") and text.endswith("</r>"):  # XlsxWriter would take it for its own markup
         return sheet.write_rich_string(*position, text[0], text[1], text[2:])

@@ -16,6 +16,7 @@ from rayflow.config.generate import GenerateConfig
 from rayflow.errors import DataError
 from rayflow.generation.columns import InputTable, Row, batches
 from rayflow.generation.workbook import write_workbook
+from rayflow.sources.files.number_formats import Formatted
 from rayflow.sources.files.suffixes import form_of
 from rayflow.sources.metadata import json_text
 
@@ -56,6 +57,8 @@ def _is_from_excel(first: Path) -> bool:
 
 
 def _flat(value: Any) -> Any:
+    if isinstance(value, Formatted):
+        return value.text
     return json_text(value) if isinstance(value, list | dict) else value
 
 

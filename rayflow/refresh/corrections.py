@@ -9,7 +9,10 @@ from typing import Any
 from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig, for_date
 from rayflow.refresh.folder import RefreshFolder
+from rayflow.sources.files.delta import DeltaVersion, delta_version, log_state, snapshot
 from rayflow.sources.files.hub import is_on_hub
+from rayflow.sources.files.readers import values_of
+from rayflow.sources.metadata import json_text
 from rayflow.sources.read import datasets_of
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.bucket.path import Entry
@@ -18,10 +21,11 @@ from rayflow.storage.paths import Place, as_place, local, names_in
 
 def stamp_of(config: RefreshConfig, day: str) -> dict[str, Any]:
     """What a day's record keeps of its files; empty unless the day has files of its own."""
-    files = _files(config, day)
-    if files is None:
+    data = _data(config, day)
+    if data is None:
         return {}
-    return {"stat": _stat(files), "digest": _digest(files), "template": config.prompts.train.prompt_template}
+    stamp = {"stat": _stat(data), "digest": _digest(data), "template": config.prompts.train.prompt_template}
+    return stamp | ({"by_log": True} if any(isinstance(each, DeltaVersion) for each in data) else {})
 
 
 def has_changed(config: RefreshConfig, folder: RefreshFolder, day: str) -> bool:
@@ -29,7 +33,8 @@ def has_changed(config: RefreshConfig, folder: RefreshFolder, day: str) -> bool:
     record = folder.day_record(day)
     if not record or (config.refresh.missing == "drop" and day != folder.last_day):
         return False
-    if (files := _files(config, day)) is None:
+    # Before 0.7.0, a Delta table was stamped by its directory.
+    if (files := _data(config, day, by_log="by_log" in record)) is None:
         return False
     if "digest" in record:
         return _stat(files) != record["stat"] and _digest(files) != record["digest"]
@@ -37,7 +42,9 @@ def has_changed(config: RefreshConfig, folder: RefreshFolder, day: str) -> bool:
         return False
     # Before 0.6.0, a record had only the size of the training data.
     stats = [
-        each.stat() for each in _daily_files(config.prompts.train, for_date(config, day).prompts.train) or ()
+        each.stat()
+        for each in _daily_data(config.prompts.train, for_date(config, day).prompts.train, by_log=False) or ()
+        if not isinstance(each, DeltaVersion)
     ]
     is_later = any(each.st_mtime > record["finished"] for each in stats)
     return is_later or sum(each.st_size for each in stats) != record["size"]
@@ -55,21 +62,28 @@ def with_first_template(config: RefreshConfig, folder: RefreshFolder, day: str) 
     return config.model_copy(update={"prompts": config.prompts.model_copy(update=sources)})
 
 
-def _files(config: RefreshConfig, day: str) -> list[Place] | None:
+def _data(config: RefreshConfig, day: str, by_log: bool = True) -> list[Place | DeltaVersion] | None:
     undated, dated = config.prompts, for_date(config, day).prompts
-    files = _daily_files(undated.train, dated.train)
+    files = _daily_data(undated.train, dated.train, by_log)
     if files is None or undated.evaluation is None or dated.evaluation is None:
         return files
-    return list(dict.fromkeys([*files, *(_daily_files(undated.evaluation, dated.evaluation) or ())]))
+    return list(dict.fromkeys([*files, *(_daily_data(undated.evaluation, dated.evaluation, by_log) or ())]))
 
 
-def _daily_files(undated: PromptSource, dated: PromptSource) -> list[Place] | None:
+def _daily_data(
+    undated: PromptSource, dated: PromptSource, by_log: bool
+) -> list[Place | DeltaVersion] | None:
     fixed = {part.path for part in datasets_of(undated)}
-    paths = [part.path for part in datasets_of(dated) if part.path not in fixed and not is_on_hub(part.path)]
-    places = [as_place(path).expanduser() for path in paths]
-    if not places or not all(place.exists() for place in places):
-        return None
-    return [file for place in places for file in _files_in(place)]
+    parts = [part for part in datasets_of(dated) if part.path not in fixed and not is_on_hub(part.path)]
+    found: list[Place | DeltaVersion] = []
+    for part in parts:
+        if by_log and (delta := delta_version(part.path, part.revision)):
+            found.append(delta)
+        elif (place := as_place(part.path).expanduser()).exists():
+            found += _files_in(place)
+        else:
+            return None
+    return found if parts else None
 
 
 def _files_in(place: Place) -> Iterator[Place]:
@@ -81,21 +95,25 @@ def _files_in(place: Place) -> Iterator[Place]:
             yield from _files_in(place / name)
 
 
-def _stat(files: list[Place]) -> str:
-    # `cp -p` and rsync can restore a modification time, but not a disk's time of the last status change.
-    stats = (each.stat() for each in files)
-    return fingerprint(
-        {
-            "files": [
-                [s.st_size, s.st_mtime_ns, s.e_tag if isinstance(s, Entry) else s.st_ctime_ns] for s in stats
-            ]
-        }
-    )
+def _stat(data: list[Place | DeltaVersion]) -> str:
+    def state(each: Place | DeltaVersion) -> list[Any]:
+        if isinstance(each, DeltaVersion):
+            return log_state(each)
+        # `cp -p` and rsync can restore a modification time, but not a disk's time of the last status change.
+        stat = each.stat()
+        return [stat.st_size, stat.st_mtime_ns, stat.e_tag if isinstance(stat, Entry) else stat.st_ctime_ns]
+
+    return fingerprint({"files": list(map(state, data))})
 
 
-def _digest(files: list[Place]) -> str:
+def _digest(data: list[Place | DeltaVersion]) -> str:
     digest = hashlib.sha256()
-    for place in files:
-        with local(place).open("rb") as file:
+    for each in data:
+        if isinstance(each, DeltaVersion):
+            # A sum over the rows, since a compaction changes their files and their order.
+            rows = (json_text(row).encode(errors="replace") for _, row in values_of(snapshot(each)))
+            digest.update(str(sum(int.from_bytes(hashlib.sha256(row).digest()) for row in rows)).encode())
+            continue
+        with local(each).open("rb") as file:
             digest.update(hashlib.file_digest(file, "sha256").digest())
     return digest.hexdigest()[:16]

@@ -16,6 +16,7 @@ from rayflow.refresh import history
 from rayflow.refresh.corrections import has_changed, stamp_of, with_first_template
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.sources.base import OTHER_SPLIT
+from rayflow.sources.files.delta import delta_version, log_state
 from rayflow.sources.files.hub import is_on_hub
 from rayflow.sources.files.locate import data_files, read_rows
 from rayflow.sources.read import datasets_of, read
@@ -141,10 +142,10 @@ def _check_arrived(undated: PromptSource, own: PromptSource, day: str) -> None:
     for part in _leaves(own):
         if part in _leaves(undated) or is_on_hub(part.path):
             continue
-        if not (place := as_place(part.path).expanduser()).exists():
+        if not _exists(part, on_hub=False):
             raise DataError(
-                f"Data file '{place.absolute()}' does not exist. Run the refresh for {day} again when its data "
-                "has arrived, or correct prompts.train.path."
+                f"Data file '{as_place(part.path).expanduser().absolute()}' does not exist. Run the refresh for {day} "
+                "again when its data has arrived, or correct prompts.train.path."
             )
 
 
@@ -183,7 +184,9 @@ def _leaves(source: PromptSource) -> list[PromptSource]:
 def _exists(source: PromptSource, on_hub: bool) -> bool:
     """Only where today's data is on the Hub is the Hub asked: "days/2026-11-20" may be a directory or an id."""
     if not (on_hub and is_on_hub(source.path)):
-        return as_place(source.path).expanduser().exists()
+        # With column mapping, a partition has no directory.
+        delta = delta_version(source.path, source.revision)
+        return bool(delta and log_state(delta)) or as_place(source.path).expanduser().exists()
     try:
         return bool(data_files(source))
     except DataError:
@@ -200,7 +203,8 @@ def _with_rows(source: PromptSource) -> PromptSource | None:
 
 def _has_rows(source: PromptSource) -> bool:
     place = as_place(source.path).expanduser()
-    if not is_on_hub(source.path) and place.is_dir() and _holds_only_markers(place):
+    is_plain = not is_on_hub(source.path) and not delta_version(source.path, source.revision)
+    if is_plain and place.is_dir() and _holds_only_markers(place):
         return False
     if all(path.stat().st_size == 0 for path in data_files(source)):
         return False

@@ -78,10 +78,12 @@ class PromptSource(Options):
             reward, reasoning and finish_reason. A role that is not named is found by its usual names.
         reward_column: the same as `columns.reward`. With false, the configured reward scores a log's responses.
         reward_values: the number for each rating, such as {like: 1, dislike: 0}. Null marks a response as unrated.
-        reader_version: for compatibility with older jobs, which keep their version. Versions up to 3 drop the nulls and
-            spaces of JSON targets, and reject image columns also with a template. Versions 1 and 2 split by the
-            exact first user message. Version 1 also reads IFEval and HumanEval as plain text, treats MT-Bench's second
-            question as an answer, and rejects MBPP and structured targets. It also applies to nested datasets.
+        reader_version: for compatibility with older jobs, which keep their version. Versions up to 4 ignore a
+            workbook's merged cells and number formats, and sort a Delta table with deletion vectors. Versions up to 3
+            drop the nulls and spaces of JSON targets, and reject image columns also with a template. Versions 1 and 2
+            split by the exact first user message. Version 1 also reads IFEval and HumanEval as plain text, treats
+            MT-Bench's second question as an answer, and rejects MBPP and structured targets. It also applies to nested
+            datasets.
     """
 
     # The files' content is in the fingerprint, not where they lie; of a data set on the hub, its commit.
@@ -116,7 +118,7 @@ class PromptSource(Options):
     reward_values: Annotated[
         dict[str, FiniteFloat | None], BeforeValidator(_text_keys), Earlier(absent={})
     ] = {}
-    reader_version: Annotated[Literal[1, 2, 3, 4], Earlier(absent=1, defaults=(2, 3))] = 4
+    reader_version: Annotated[Literal[1, 2, 3, 4, 5], Earlier(absent=1, defaults=(2, 3, 4))] = 5
 
     @property
     def name(self) -> str:

@@ -11,11 +11,12 @@ from string import Formatter, ascii_uppercase
 from typing import Any
 
 from rayflow.core.rows import OPTION_COLUMNS
-from rayflow.sources.base import EMPTY_PROMPT, RowError
+from rayflow.sources.base import EMPTY_PROMPT, WRONG_TYPE, RowError
 from rayflow.sources.columns.canonical import Canonical
 from rayflow.sources.columns.conversations import conversation, stored_as_text
 from rayflow.sources.columns.names import KNOWN, is_empty, standard
 from rayflow.sources.columns.paths import MISSING, value_at
+from rayflow.sources.files.number_formats import ErrorCell, Formatted
 from rayflow.sources.metadata import json_text, json_value
 
 QUESTION = "question"
@@ -85,6 +86,8 @@ def cell_value(name: str, values: Mapping[str, Any]) -> Any:
 
 def target_text(value: Any) -> str:
     """The text that is trained for a gold answer: the first of several alternatives, or an object as JSON."""
+    if isinstance(value, ErrorCell):
+        raise RowError(WRONG_TYPE, f"the answer is the spreadsheet error {value}")
     value = json_value(value)
     parsed = stored_as_text(value) if isinstance(value, str) else None
     if isinstance(parsed[0] if isinstance(parsed, list) and parsed else parsed, dict):
@@ -180,6 +183,8 @@ def _column(name: str, values: Mapping[str, Any]) -> str | None:
 
 
 def _text(name: str, value: Any) -> str:
+    if isinstance(value, Formatted):
+        return value.text
     value = value if isinstance(value, str) else json_value(value)
     if standard(name) in OPTION_COLUMNS:
         value = _lettered((stored_as_text(value) if isinstance(value, str) else None) or value)

@@ -92,6 +92,7 @@ def test_a_delta_table_is_read_at_one_version_also_on_resume():
 @pytest.mark.parametrize("feature", [("columnMapping.mode", "name"), ("enableDeletionVectors", "true")])
 def test_a_delta_table_with_the_features_of_databricks(feature):
     table = pa.table({"note": ["b", "a", "c"], "Day": [1, 1, 2], "tags": [[{"a": "x"}], [], []]})
-    write_deltalake("new", table, partition_by="Day", configuration={f"delta.{feature[0]}": feature[1]})
-    assert through("new", "jsonl").to_dict("list") == table.sort_by("note").to_pydict()
+    write_deltalake("new", table[:2], partition_by="Day", configuration={f"delta.{feature[0]}": feature[1]})
+    write_deltalake("new", table[2:], mode="append")
+    assert through("new", "jsonl").to_dict("list") == table.to_pydict()
     assert through("new/Day=2", "csv")["note"].tolist() == ["c"]

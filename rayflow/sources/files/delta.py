@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import shutil
 import tempfile
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
 from itertools import chain
@@ -12,6 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
@@ -35,13 +37,21 @@ class DeltaVersion:
     def digest(self) -> str:
         return "/".join([self.table_id, str(self.version), *self.partition])
 
+    @property
+    def filters(self) -> list[tuple[str, ...]]:
+        """Its partition, as deltalake takes it. That has an empty text for null."""
+        cells = (each.replace("=__HIVE_DEFAULT_PARTITION__", "=").partition("=") for each in self.partition)
+        return [tuple(map(unquote, each)) for each in cells]
+
 
 def delta_version(path: str, revision: str | None) -> DeltaVersion | None:
     """The named version, or the latest. None unless `path` is a Delta table. That of a refresh must be exported."""
-    if not path or form_of(path):
+    if not path:
         return None
     root, partition = as_place(path).expanduser().absolute(), list[str]()
-    while "=" in root.name:
+    if form_of(path) and root.is_file():
+        return None
+    while "=" in root.name and not (root / "_delta_log").is_dir():
         root, partition = root.parent, [root.name, *partition]
     if not (root / "_delta_log").is_dir() or (root.parent / "refresh.json").is_file():
         return None
@@ -53,9 +63,54 @@ def delta_version(path: str, revision: str | None) -> DeltaVersion | None:
     return DeltaVersion(root, tuple(partition), table.version(), table.metadata().id)
 
 
+def log_state(wanted: DeltaVersion) -> list[str]:
+    """What the log has for these rows, without reading them: it changes if they do. It is empty without any file."""
+    table = _open(wanted.root, wanted.version)
+    files = sorted(_logged_files(table, wanted))
+    has_vectors = "deletionVectors" in (table.protocol().reader_features or ())
+    deleted = {name: int((~kept).sum()) for name, kept in _kept_rows(table).items()} if has_vectors else {}
+    return [f"{name} {deleted.get(name, 0)}" for name in files]
+
+
+def _logged_files(table: Any, wanted: DeltaVersion) -> dict[str, dict[str, Any]]:
+    """The partition's add actions by file name, oldest first. A file's name is unique, wherever it lies."""
+    from deltalake.exceptions import DeltaError
+
+    try:
+        own = set(map(_name, table.file_uris(wanted.filters or None)))
+    except (DeltaError, ValueError) as error:
+        columns = ", ".join(table.metadata().partition_columns) or "none"
+        raise DataError(
+            f"The Delta table '{wanted.root}' has no partition {'/'.join(wanted.partition)}: {error}. Its partition "
+            f"columns: {columns}."
+        ) from None
+    actions = sorted(
+        pa.table(table.get_add_actions()).to_pylist(),
+        key=lambda each: (each["modification_time"], each["path"]),
+    )
+    return {_name(each["path"]): each for each in actions if _name(each["path"]) in own}
+
+
+def _name(uri: str) -> str:
+    return unquote(uri.rpartition("/")[2])
+
+
+def _kept_rows(table: Any) -> dict[str, np.ndarray]:
+    """For each file with a deletion vector, [rows] bool. The rows after its end are kept."""
+    vectors = pa.RecordBatchReader.from_stream(table.deletion_vectors())
+    return {
+        _name(path.as_py()): kept.values.to_numpy(zero_copy_only=False)
+        for batch in vectors
+        for path, kept in zip(batch["filepath"], batch["selection_vector"], strict=True)
+    }
+
+
 @cache
-def snapshot(wanted: DeltaVersion) -> Path:
-    """Its rows, in an order that a resumed job finds again. The copy lasts as long as this process."""
+def snapshot(wanted: DeltaVersion, keeps_order: bool = True) -> Path:
+    """Its rows, in an order that a resumed job finds again. The copy lasts as long as this process.
+
+    Without `keeps_order`, a table with deletion vectors or column mapping is sorted, as before `reader_version` 5.
+    """
     from deltalake.exceptions import DeltaError
 
     directory = tempfile.mkdtemp(prefix="rayflow-delta-")
@@ -64,9 +119,14 @@ def snapshot(wanted: DeltaVersion) -> Path:
         Path(directory, f"{wanted.root.name}-version-{wanted.version}.parquet"),
         _open(wanted.root, wanted.version),
     )
-    filters = [tuple(map(unquote, each.partition("="))) for each in wanted.partition]
+    files = _logged_files(table, wanted)
     try:
-        rows = _queried_rows(table, filters) if _needs_query(table) else _file_rows(table, filters)
+        if not _needs_query(table):
+            rows = _file_rows(table, wanted.filters)
+        elif keeps_order and _has_only_known_features(table):
+            rows = _mapped_rows(table, wanted.root, files)
+        else:
+            rows = _queried_rows(table, wanted.filters)
         with pq.ParquetWriter(path, rows.schema) as writer:
             for batch in rows:
                 writer.write_batch(batch)
@@ -93,6 +153,53 @@ def _needs_query(table: Any) -> bool:
     return is_mapped or bool(set(table.protocol().reader_features or ()) - {"timestampNtz"})
 
 
+def _has_only_known_features(table: Any) -> bool:
+    known = {"timestampNtz", "deletionVectors", "columnMapping", "v2Checkpoint", "vacuumProtocolCheck"}
+    known |= {"variantType"} if "variant" not in table.schema().to_json() else set()
+    is_by_id = table.metadata().configuration.get("delta.columnMapping.mode") == "id"
+    return known.issuperset(table.protocol().reader_features or ()) and not is_by_id
+
+
+def _mapped_rows(table: Any, root: Place, files: dict[str, dict[str, Any]]) -> pa.RecordBatchReader:
+    """File by file, under the columns' own names and without deleted rows. deltalake's query keeps no order."""
+    from deltalake.fs import DeltaStorageHandler
+    from pyarrow import dataset, fs
+
+    schema, masks = pa.schema(table.schema().to_arrow()), _kept_rows(table)
+    physical = pa.schema(map(_physical, schema))
+    storage = fs.PyFileSystem(DeltaStorageHandler(str(root), options=_storage_options(root)))
+
+    def batches() -> Iterator[pa.RecordBatch]:
+        for name, action in files.items():
+            file = dataset.ParquetFileFormat().make_fragment(unquote(action["path"]), storage)
+            partition, mask = action.get("partition") or {}, masks.get(name, np.ones(0, bool))
+            for batch in file.to_batches(physical, batch_size=4096, batch_readahead=1):
+                columns = [
+                    pa.repeat(partition[field.name], len(batch)).cast(field.type)
+                    if field.name in partition
+                    else column.view(field.type)
+                    for field, column in zip(schema, batch.columns, strict=True)
+                ]
+                kept, mask = mask[: len(batch)], mask[len(batch) :]
+                kept = np.pad(kept, (0, len(batch) - len(kept)), constant_values=True)
+                yield pa.record_batch(columns, schema=schema).filter(kept)
+
+    return pa.RecordBatchReader.from_batches(schema, batches())
+
+
+def _physical(field: pa.Field) -> pa.Field:
+    """The field as the files have it, at any depth."""
+    kind = field.type
+    if pa.types.is_struct(kind):
+        kind = pa.struct(map(_physical, kind))
+    elif pa.types.is_map(kind):
+        kind = pa.map_(_physical(kind.key_field), _physical(kind.item_field))
+    elif pa.types.is_list(kind):
+        kind = pa.list_(_physical(kind.value_field))
+    name = (field.metadata or {}).get(b"delta.columnMapping.physicalName", field.name.encode())
+    return pa.field(name.decode(), kind, field.nullable)
+
+
 def _queried_rows(table: Any, filters: list[tuple[str, ...]]) -> pa.RecordBatchReader:
     """Sorted by all columns, because the query engine's own order varies."""
     from deltalake import QueryBuilder
@@ -110,15 +217,18 @@ def _quoted(text: str, mark: str) -> str:
     return mark + text.replace(mark, 2 * mark) + mark
 
 
+def _storage_options(root: Place) -> dict[str, str] | None:
+    return access_to(root.scheme).storage_options() if isinstance(root, Bucket) else None
+
+
 def _open(root: Place, version: int | None) -> Any:
     try:
         from deltalake import DeltaTable
         from deltalake.exceptions import DeltaError
     except ImportError:
         raise MissingPackageError.of("deltalake", f"The Delta table '{root}'", "refresh") from None
-    options = access_to(root.scheme).storage_options() if isinstance(root, Bucket) else None
     try:
-        return DeltaTable(str(root), version=version, storage_options=options)
+        return DeltaTable(str(root), version=version, storage_options=_storage_options(root))
     except (DeltaError, OSError) as error:
         raise DataError(
             f"The Delta table '{root}' cannot be opened: {error}. Check path and revision."

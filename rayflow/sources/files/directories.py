@@ -48,6 +48,13 @@ def data_in(path: Place, files: Iterable[PurePath], split: str | None) -> list[P
             f"'{path}' is a refresh table, whose files also contain old and held-back rows. Export the promoted "
             f"version, and use that directory: rayflow table {table} --export DIRECTORY."
         )
+    files = list(files)
+    if inside := next((name for name in files if "_delta_log" in name.parts), None):
+        table = path.joinpath(*inside.parts[: inside.parts.index("_delta_log")])
+        raise DataError(
+            f"'{path}' contains the Delta table '{table}', whose files also hold deleted rows. Name that table in "
+            "path, or several tables in a mix."
+        )
     own = split is not None and (path / split).is_dir()
     folder = PurePath(str(split) if own else "")
     names = [name.relative_to(folder) for name in files if name.is_relative_to(folder)]

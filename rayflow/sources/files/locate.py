@@ -91,7 +91,7 @@ def data_files(source: PromptSource) -> list[Path]:
     if source.mix:
         return [path for part in source.mix for path in data_files(part)]
     if delta := delta_version(source.path, source.revision):
-        return [snapshot(delta)]
+        return [snapshot(delta, source.reader_version > 4)]
     if is_url(source.path):
         return _fetched(Bucket.of(source.path), source.split)
     path = provided(Path(source.path).expanduser())
@@ -146,7 +146,7 @@ def read_rows(source: PromptSource, keeps_empty: bool = False) -> Iterator[RawRo
     for path, partition in zip(files, _partitions(source, files), strict=True):
         try:
             number = 0
-            for where, values in values_of(path, part, source.encoding):
+            for where, values in values_of(path, part, source.encoding, source.reader_version > 4):
                 if isinstance(values, SheetRow) and values.is_empty and not keeps_empty:
                     continue
                 number += 1

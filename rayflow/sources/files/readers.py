@@ -11,7 +11,7 @@ import io
 import re
 import shutil
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path, PurePath
 from typing import Any
@@ -19,16 +19,16 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from rayflow.errors import DataError, MissingPackageError
+from rayflow.errors import DataError
 from rayflow.sources import limits
 from rayflow.sources.columns.names import is_asked, is_known
 from rayflow.sources.files.compression import check_start, codec_of, members, opened
-from rayflow.sources.files.csv_reader import named_rows, read_header, table_rows
+from rayflow.sources.files.csv_reader import read_header, table_rows
 from rayflow.sources.files.directories import data_among
 from rayflow.sources.files.json_reader import json_values
 from rayflow.sources.files.lines import first_line, lines_of
-from rayflow.sources.files.sheet_limits import read_workbook
 from rayflow.sources.files.splits import with_splits
+from rayflow.sources.files.spreadsheet import sheet_rows
 from rayflow.sources.files.suffixes import FORMS, PACKED, form_of
 from rayflow.storage.encoding import SAMPLE, doubt, encoding_of
 
@@ -46,7 +46,7 @@ _JSON = re.compile(r"[\ufeff\s]*(\{|\[\s*([\[{]|\Z))")
 
 
 def values_of(
-    path: Path, part: str | None = None, encoding: str | None = None
+    path: Path, part: str | None = None, encoding: str | None = None, as_shown: bool = True
 ) -> Iterator[tuple[PurePath, Any]]:
     """Every row of a file, and the file that it stands in: of an archive, the one inside.
 
@@ -54,6 +54,7 @@ def values_of(
         path: the file.
         part: which sheet, list or split of it; None where it has one.
         encoding: of its text; None finds out.
+        as_shown: see `sheet_rows`.
 
     Raises:
         DataError: the file is of no form that is read, has several parts, or is past one of the `limits`.
@@ -63,14 +64,15 @@ def values_of(
         check_start(path)
         if (form := _form(path)) != "archive":
             with opened(path) as file:
-                for value in _checked_rows(path, file, form, part, encoding, is_stream=bool(codec_of(path))):
-                    yield path, value
+                rows = _rows(path, file, form, part, encoding, bool(codec_of(path)), as_shown)
+                yield from ((path, value) for value in _checked(rows))
             return
         with members(path) as found:
             for name in _data_in(path, found, part):
                 where = path / name
                 with found[name]() as file:
-                    for value in _checked_rows(where, file, form_of(name), None, encoding, is_stream=True):
+                    rows = _rows(where, file, form_of(name), None, encoding, True, as_shown)
+                    for value in _checked(rows):
                         yield where, value
     except limits.LimitError as error:
         raise DataError(f"Data file '{where}' cannot be read: {error}") from None
@@ -83,10 +85,8 @@ def values_of(
         ) from None
 
 
-def _checked_rows(
-    path: Path, file: Any, form: str, part: str | None, encoding: str | None, is_stream: bool
-) -> Iterator[Any]:
-    for number, row in enumerate(_rows(path, file, form, part, encoding, is_stream), start=1):
+def _checked(rows: Iterable[Any]) -> Iterator[Any]:
+    for number, row in enumerate(rows, start=1):
         limits.check_row(row, number)
         yield row
 
@@ -143,7 +143,7 @@ def _data_in(path: Path, names: Iterable[str], part: str | None) -> list[str]:
 
 
 def _rows(
-    path: Path, file: Any, form: str, part: str | None, encoding: str | None, is_stream: bool
+    path: Path, file: Any, form: str, part: str | None, encoding: str | None, is_stream: bool, as_shown: bool
 ) -> Iterator[Any]:
     """Rows of an open file of bytes; a stream is compressed, or a member of an archive."""
     if form in ("Parquet", "Arrow"):
@@ -151,7 +151,7 @@ def _rows(
             rows = _parquet(name) if form == "Parquet" else _arrow(pa.memory_map(name))
             yield from with_splits(path, part, rows)
     elif form == "spreadsheet":
-        yield from _sheet(path, file, part)
+        yield from sheet_rows(path, file, part, as_shown)
     elif not form:
         known = ", ".join((*FORMS, *PACKED))
         raise DataError(f"Data file '{path}' is not in a supported format: {known}.")
@@ -247,49 +247,6 @@ def _arrow(file: Any) -> Iterator[Any]:
         _refuse_foreign_types(reader.schema)
         batches = map(reader.get_batch, range(reader.num_record_batches)) if is_file else reader
         yield from (row for batch in batches for row in _python_rows(batch))
-
-
-def _sheet(path: Path, file: Any, part: str | None) -> Iterator[Any]:
-    """The rows of a spreadsheet under the names in its first one.
-
-    Raises:
-        DataError: several sheets hold something, and none is named.
-        MissingPackageError: nothing here reads spreadsheets.
-    """
-    try:
-        from python_calamine import CalamineError, CalamineWorkbook
-    except ImportError:
-        raise MissingPackageError(
-            f"'{path}' is a spreadsheet, and the spreadsheet reader is not installed: pip install "
-            "python-calamine. Or save it as CSV."
-        ) from None
-    try:
-        book = CalamineWorkbook.from_filelike(read_workbook(file))
-        sheets = {name: book.get_sheet_by_name(name).to_python() for name in book.sheet_names}
-    except CalamineError as error:
-        raise DataError(f"'{path}' cannot be read as a spreadsheet: {error}.") from None
-    filled = {name: rows for name, rows in sheets.items() if rows and part in (None, name)}
-    if not filled and part is None:
-        return iter(())
-    if len(filled) > 1:  # notes, or a list of codes, may stand beside the data
-        asking = {name: rows for name, rows in filled.items() if _asks(rows)}
-        filled = asking if len(asking) == 1 else filled
-    if len(filled) != 1:
-        raise DataError(f"'{path}' has the sheets {', '.join(sheets)}: set 'split' to the one with the data.")
-    (rows,) = filled.values()
-    return named_rows(([_plain(cell) for cell in row] for row in rows), max(map(len, rows)))
-
-
-def _asks(rows: Sequence[Sequence[Any]]) -> bool:
-    """Whether one of a sheet's first rows names a column with what is asked."""
-    return any(is_asked(str(cell)) for row in rows[:10] for cell in row if len(row) > 1)
-
-
-def _plain(cell: Any) -> Any:
-    """A cell as a table would have it: whole numbers without a point."""
-    if isinstance(cell, float) and cell.is_integer():
-        return int(cell)
-    return cell
 
 
 def _refuse_foreign_types(schema: pa.Schema) -> None:

@@ -37,6 +37,11 @@ def read_workbook(file: IO[bytes]) -> io.BytesIO:
     return held
 
 
+def column_number(letters: bytes) -> int:
+    """1 for column A."""
+    return sum((letter - ord("A") + 1) * 26**place for place, letter in enumerate(reversed(letters)))
+
+
 def _check_size(size: int) -> None:
     if size > limits.MAX_DOCUMENT_BYTES:
         raise limits.LimitError(
@@ -53,8 +58,7 @@ def _check_extent(sheet: IO[bytes]) -> None:
             column = max({column, *(cell[0] for cell in cells)}, key=lambda name: (len(name), name))
             row = max(row, *(int(cell[1]) for cell in cells))
         tail = chunk[-_LONGEST_TAG:]
-    width = sum((letter - ord("A") + 1) * 26**place for place, letter in enumerate(reversed(column)))
-    if width * row > limits.MAX_SHEET_CELLS:
+    if column_number(column) * row > limits.MAX_SHEET_CELLS:
         raise limits.LimitError(
             f"a sheet extends to column {column.decode()} and row {row}, and the limit is "
             f"{limits.MAX_SHEET_CELLS:,} cells. Delete the stray cells outside the table."
