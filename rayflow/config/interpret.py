@@ -31,6 +31,8 @@ _NAMES = frozenset(
 _PASSED_ON = frozenset({"extra", "template_kwargs", "arguments", "schema"})
 """Blocks whose keys belong to a library, a server or a function."""
 
+_CONSTRAINTS = frozenset({"structured_outputs", "schema"})
+
 _LATEX = r"(?:abla|e|eq|eg|ewline|ewpage|ewcommand|oindent|onumber|ot|otin|u|mid|leq|geq)(?![A-Za-z])"
 _ESCAPE = re.compile(rf"\\(\\(?=[nrt])|n(?!{_LATEX})|[rt](?![a-z]))")
 _CHARACTERS = {"n": "\n", "r": "\r", "t": "\t", "\\": "\\"}
@@ -89,7 +91,9 @@ def _value(value: Any, keys: Keys, in_plugin: bool) -> Any:
         found = {}
         for key, each in value.items():
             if isinstance(key, Unquoted):
-                key = key.value if keeps_types else key.text
+                key = key.value if keeps_types and keys[-1:] != ("properties",) else key.text
+            if not in_plugin and not _CONSTRAINTS.isdisjoint((*keys, *str(key).split("."))):
+                each = _as_spelled(each, str(key).rpartition(".")[2], value.get("type"))
             key = str(key) if isinstance(key, str) else key
             found[key] = _value(each, (*keys, *str(key).split(".")), in_plugin)
         return found
@@ -103,6 +107,26 @@ def _value(value: Any, keys: Keys, in_plugin: bool) -> Any:
     if not isinstance(value, str):
         return value
     return str(value) if in_plugin or isinstance(value, Verbatim) else _text(value, keys)
+
+
+def _as_spelled(value: Any, key: str, json_type: Any) -> Any:
+    """The allowed texts of a constraint as they were typed. YAML would read `no` as false, and `007` as 7."""
+    if isinstance(value, list):
+        return [_as_spelled(each, key, json_type) for each in value]
+    if not isinstance(value, Unquoted) or key not in (
+        "choice",
+        "regex",
+        "pattern",
+        "required",
+        "enum",
+        "const",
+    ):
+        return value
+    is_json = (
+        isinstance(value.value, int | float) and not value.text.isalpha() or value.text.lower() in _BOOLEANS
+    )
+    keeps_type = key in ("enum", "const") and json_type != "string" and (is_json or json_type == "boolean")
+    return value if keeps_type else value.text
 
 
 def _is_plugin(block: Mapping[str, Any]) -> bool:

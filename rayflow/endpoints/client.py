@@ -139,6 +139,10 @@ class Endpoint:
         options = self.options
         asked = request_body(options, replace(request, n=1))
         named = [self.source, options.request_url, options.version, request.seed, asked]
+        if "json_schema" in (asked.get("response_format") or ()):
+            named.append(
+                json.dumps(asked["response_format"])
+            )  # the order of its keys is that of the response
         return hashlib.sha256(json.dumps(named, sort_keys=True, default=repr).encode()).hexdigest()[:32]
 
     async def _fill(self, call: _Call, indices: range) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 from rayflow.endpoints.client import Endpoint
@@ -12,6 +11,7 @@ from rayflow.endpoints.estimate import Calls, estimate_tokens
 from rayflow.endpoints.options import EndpointOptions
 from rayflow.endpoints.protocol import Answer, Request
 from rayflow.engines.base import TextRequest, TextResponse
+from rayflow.engines.schema_support import strict_form
 from rayflow.engines.structured import StructuredOutputs
 from rayflow.errors import DataError, RewardError
 from rayflow.models.chat.tool_calls import MalformedCallError, ParsedTurn, call_of
@@ -61,7 +61,7 @@ class OpenAiEngine:
             answers = await self._client.complete(asked)
         except RewardError as error:
             raise DataError(str(error)) from error
-        return [_checked(self._response(answer), outputs) for answer in answers]
+        return [self._response(answer) for answer in answers]
 
     def _response(self, answer: Answer) -> TextResponse:
         thoughts, calls = answer.reasoning.strip(), [_call_text(call) for call in answer.tool_calls]
@@ -91,18 +91,10 @@ def _constraint(outputs: StructuredOutputs) -> dict[str, Any]:
     """OpenAI's API has a parameter only for JSON. The other one is vLLM's."""
     if outputs.json is None:
         return {"structured_outputs": outputs.arguments}
-    return {
-        "response_format": {
-            "type": "json_schema",
-            "json_schema": {"name": "response", "schema": outputs.json},
-        }
-    }
-
-
-def _checked(response: TextResponse, outputs: StructuredOutputs | None) -> TextResponse:
-    if outputs is None or response.missing or response.truncated or outputs.allows(response.text):
-        return response
-    return replace(response, missing="the server ignored structured_outputs")
+    # OpenAI enforces a schema only with `strict`, and refuses `strict` for one with optional keys.
+    strict = strict_form(outputs.json)
+    schema = {"schema": outputs.json} if strict is None else {"schema": strict, "strict": True}
+    return {"response_format": {"type": "json_schema", "json_schema": {"name": "response", **schema}}}
 
 
 def _call_text(call: Mapping[str, Any]) -> str:

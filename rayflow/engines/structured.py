@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from pydantic import Field, field_validator, model_validator
 
 from rayflow.core.options import Options
+from rayflow.engines.schema_support import why_ignored, why_misread
 from rayflow.errors import ConfigError, MissingPackageError
 
 if TYPE_CHECKING:
@@ -55,15 +56,29 @@ class StructuredOutputs(Options):
             raise ValueError(f"regex is not a regular expression: {error}") from None
         return self
 
-    def allows(self, text: str) -> bool:
-        """For a server, which may ignore a constraint. JSON is only parsed."""
+    def violation(self, text: str) -> str:
+        """How a finished response breaks the constraint; "" if it keeps it. No engine enforces every schema."""
+        if self.choice:
+            return "" if text in self.choice else "not one of the choices"
+        if self.regex:
+            return "" if re.fullmatch(self.regex, text) else "no match of the regex"
+        return _validation().check(dumps(self.json), text, names_keyword=True)
+
+    def check(self, engine: str) -> None:
+        """Refuse a schema that constrains nothing, or that this kind of engine would partly ignore.
+
+        Raises:
+            ConfigError: with the keyword and its place.
+        """
         if self.json is None:
-            return text in self.choice if self.choice else re.fullmatch(self.regex or "", text) is not None
-        try:
-            loads(text)
-        except ValueError:
-            return False
-        return True
+            return
+        if unusable := _validation().check(dumps(self.json)):
+            raise ConfigError(f"sample.structured_outputs.json cannot be used: {unusable}.")
+        problem = why_misread(self.json)
+        if not problem and engine in ("vllm", "transformers"):
+            problem = why_ignored(self.json, is_vllm=engine == "vllm")
+        if problem:
+            raise ConfigError(f"sample.structured_outputs.json: {problem}")
 
     def grammar(self) -> Any:
         """As an `xgrammar.Grammar`."""
@@ -114,6 +129,14 @@ class GrammarMask:
     def advance(self, tokens: Tensor, rows: Tensor) -> None:
         for token, row in zip(tokens.tolist(), rows.tolist(), strict=True):
             self._matchers[row].accept_token(token)
+
+
+def _validation() -> Any:
+    try:
+        from rayflow.rewards.verifiers import json_validation
+    except ImportError:
+        raise MissingPackageError.of("jsonschema", "sample.structured_outputs.json", "verify") from None
+    return json_validation
 
 
 def _xgrammar() -> Any:

@@ -97,18 +97,15 @@ def _added_cells(plan: Plan, config: GenerateConfig) -> Iterator[tuple[str, Outc
         for failure in artifact.shards.failures():
             yield failure.prompt_id, _failed(config, failure.reason, failure.detail)
     # A constraint of the user's own takes the place of the training's format.
-    expected = (None if config.sample.structured_outputs else config.expect) or AnswerFormat()
+    outputs = config.sample.structured_outputs
+    fault_of = outputs.violation if outputs else (config.expect or AnswerFormat()).fault_of
     names = config.response_columns
     for shard in each_shard(sources):
         for row in read_stored(sources, shard, view(_Sampled, Scores if config.best else None)):
             kept = [int(row.rewards.argmax())] if config.best else list(range(len(names)))
             faults: dict[str, list[str]] = {}
             for name, i in zip(names, kept, strict=True):
-                if (
-                    fault := _TRUNCATED
-                    if row.finish_reasons[i] != "stop"
-                    else expected.fault_of(row.responses[i])
-                ):
+                if fault := _TRUNCATED if row.finish_reasons[i] != "stop" else fault_of(row.responses[i]):
                     faults.setdefault(fault, []).append(name)
             error = "; ".join(f"{fault}: {', '.join(columns)}" for fault, columns in faults.items())
             cells = [*(row.responses[i] for i in kept), *_numbers(config, row, kept), error or None]

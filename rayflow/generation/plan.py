@@ -28,6 +28,7 @@ def build_generation_plan(config: GenerateConfig) -> Plan:
             side="policy",
             logprobs=float(config.confidence),
             chat=config.chat,
+            keeps_violations=True,
         )
     ]
     if config.best:

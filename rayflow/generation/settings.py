@@ -16,6 +16,7 @@ from rayflow.config.interpret import verbatim as as_written
 from rayflow.config.job_kinds import RUN
 from rayflow.config.load import as_settings, load_options
 from rayflow.core.formatting import verbatim
+from rayflow.engines.schema_support import key_order
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.generation.output import check_columns
 from rayflow.generation.plan import build_generation_plan
@@ -141,11 +142,13 @@ def _refuse_code(settings: dict[str, Any], overrides: list[str]) -> None:
 
 def _of_run(run: RunConfig, model: str, place: Place, trained: dict[str, Any]) -> dict[str, Any]:
     """`trained` is the model's prompt format."""
-    settings = as_settings(run)
+    settings, engine = as_settings(run), run.policy_engine.model_dump(mode="json")
+    if engine.get("dtype") == "bfloat16" and run.began_before("0.7.0"):
+        del engine["dtype"]  # the default was stored like a setting
     return trained | {
         "model": model,
         "runs_dir": str(place.absolute().parent),
-        "sample": trained["sample"] | {"engine": run.policy_engine.model_dump(mode="json")},
+        "sample": trained["sample"] | {"engine": engine},
         "reward": settings["reward"],
         "compute": {
             key: settings["compute"][key] for key in ("runner", "address", "sample", "score", "nodes")
@@ -175,7 +178,13 @@ def _named(config: GenerateConfig) -> GenerateConfig:
     # Before 0.6.0, columns were always detected.
     source = config.prompts.model_copy(update={"detect_columns": True})
     earlier = _by_content(config.model_copy(update={"prompts": source}))
-    return earlier if earlier.began_before("0.6.0") else _by_content(config)
+    named = earlier if earlier.began_before("0.6.0") else _by_content(config)
+    plan, outputs = build_generation_plan(named), config.sample.structured_outputs
+    if outputs is not None and plan.artifacts["sample"].changes(plan.identities["sample"]):
+        # The directory has the same schema with its keys in another order, which a fingerprint ignores.
+        order = fingerprint({"order": key_order(outputs.json)})
+        return named.model_copy(update={"name": f"{named.name}-{order[:4]}"})
+    return named
 
 
 def _by_content(config: GenerateConfig) -> GenerateConfig:

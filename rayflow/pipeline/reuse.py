@@ -110,6 +110,8 @@ class Shelf:
         inputs = [plan.artifacts[each] for each in plan.inputs(plan.stages[name])]
         policy = plan.config.on_code_change
         for run, artifact in candidates.items():
+            if artifact.changes(plan.identities[name]):  # such as the order of a schema's keys
+                continue
             if not artifact.committed or (policy != "ignore" and CurrentCode(policy).changes_in(artifact)):
                 continue
             theirs = self._runs[run]

@@ -335,6 +335,9 @@ def fingerprint(identity: dict[str, Any]) -> str:
 def differences(stored: Any, wanted: Any, path: str = "") -> list[str]:
     """One line per leaf that differs between two JSON values: "config.beta: stored 0.5, now 0.2"."""
     if isinstance(stored, dict) and isinstance(wanted, dict):
+        is_reordered = stored.keys() == wanted.keys() and list(stored) != list(wanted)
+        if is_reordered and ".structured_outputs." in path and path.endswith(".properties"):
+            return differences(list(stored), list(wanted), path)  # a response has its keys in this order
         keys = [*stored, *(key for key in wanted if key not in stored)]
         missing = "(absent)"
         return [

@@ -120,6 +120,16 @@ def opened_by(prompt: str, markers: Sequence[Markers]) -> tuple[Markers | None, 
     return found, "" if found is None else prompt[prompt.rindex(found.opened) :]
 
 
+def without_reasoning(tokenizer: Any, prompt_token_ids: np.ndarray, markers: Sequence[Markers]) -> np.ndarray:
+    """The prompt with an empty reasoning trace, if its template opens one. A constrained response cannot close it."""
+    opened, _ = opened_by(_decode(tokenizer, prompt_token_ids[-_TAIL:]), markers)
+    if opened is None:
+        return prompt_token_ids
+    # As Qwen's template writes it with thinking switched off.
+    end = f"\n{opened.closed}\n\n" if opened.closed == "</think>" else opened.closed
+    return np.concatenate([prompt_token_ids, tokenizer.encode(end, add_special_tokens=False)], dtype=np.int32)
+
+
 def begins_with_thoughts(response: str, markers: Sequence[Markers]) -> bool:
     """Whether a response opens its thoughts itself."""
     return any(response.lstrip().startswith(each.opened) for each in markers)

@@ -33,7 +33,7 @@ from rayflow.engines.base import (
     is_endpoint,
 )
 from rayflow.errors import ConfigError, DataError, StageError
-from rayflow.models.chat.reasoning import Said, split
+from rayflow.models.chat.reasoning import Said, split, without_reasoning
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, prompt_token_ids
 from rayflow.models.chat.tool_use import call_format_of, tool_use_of
 from rayflow.models.resolve import is_encoder_decoder, is_hub_id, resolve_model
@@ -51,6 +51,8 @@ from rayflow.runtime.hardware import gpu_without_bfloat16, num_gpus
 from rayflow.runtime.native_libs import is_installed, lacking
 from rayflow.runtime.nvidia import why_none
 from rayflow.sources.read import UNFIT
+
+_IGNORED_CONSTRAINT = "the engine ignored structured_outputs"
 
 _BUNDLE_SEQUENCES = 512
 """With the default `in_flight` of 3, two bundles fill a GPU's batch while the third waits for its longest response."""
@@ -88,6 +90,8 @@ class SampleStage(ShardStage):
         origin: None where the model's responses are its own candidates, or are evaluated.
         bundled: the prompts came with rayflow. They are chats if the model has a template, and one that does not fit
             the model is dropped.
+        keeps_violations: a response that breaks `structured_outputs` is stored for its reader to mark. Otherwise its
+            row fails.
     """
 
     model: str
@@ -102,6 +106,7 @@ class SampleStage(ShardStage):
     chat: ChatOptions = AS_GIVEN
     origin: Origin | None = None
     bundled: bool = False
+    keeps_violations: bool = False
 
     reads: ClassVar[type[Row]] = Prompt
 
@@ -163,6 +168,8 @@ class SampleStage(ShardStage):
                     f"The engine '{self.engine_options.kind}' cannot apply sample.structured_outputs: use vllm or "
                     "transformers, or remove the setting."
                 )
+            if context.pending:
+                outputs.check(self.engine_options.kind)
             if runs_here and self.engine_options.kind == "transformers":
                 outputs.grammar()
         if is_vllm and runs_here:
@@ -345,6 +352,8 @@ class SampleStage(ShardStage):
             ids = prompt_token_ids(self._engine.tokenizer, row, self.chat)
         except DataError as error:
             return failure_of(row.prompt_id, "prompt cannot be encoded", error)
+        if outputs := sampling.structured_outputs:
+            ids = without_reasoning(self._engine.tokenizer, ids, self.chat.thoughts)
         room = self._engine.max_model_len - self.sampling.max_tokens
         if len(ids) > room:
             detail = (
@@ -361,6 +370,10 @@ class SampleStage(ShardStage):
         if self.by_token and [*map(len, made.token_logprobs)] != [*map(len, made.token_ids)]:
             detail = "token_logprobs does not have one number for each token id"
             return failure_of(row.prompt_id, "engine gave no whole candidates", detail)
+        if outputs and not self.keeps_violations:
+            for text, reason in zip(made.responses, made.finish_reasons, strict=True):
+                if reason == "stop" and (violation := outputs.violation(text)):
+                    return failure_of(row.prompt_id, _IGNORED_CONSTRAINT, f"{violation}: {text}")
         if not self.chat.thoughts:
             return ids, made, Said.answers_alone(made.responses)
         tokenizer, is_chat = self._engine.tokenizer, row.prompt is None
@@ -415,7 +428,15 @@ class SampleStage(ShardStage):
             detail = f"{len(responses)} responses where {sampling.num_candidates} were requested"
             return failure_of(row.prompt_id, "engine gave no whole candidates", detail)
         markers = self.chat.thoughts if row.prompt is None else ()
-        return [with_inline_thoughts(each, markers) for each in responses]
+        return [self._checked(with_inline_thoughts(each, markers)) for each in responses]
+
+    def _checked(self, response: TextResponse) -> TextResponse:
+        """An endpoint's response, which is omitted if it breaks `structured_outputs`."""
+        outputs = self.sampling.structured_outputs
+        if outputs is None or response.missing or response.truncated:
+            return response
+        violation = outputs.violation(response.text)
+        return replace(response, missing=f"{_IGNORED_CONSTRAINT}: {violation}") if violation else response
 
     def _request(self, row: Prompt, sampling: SamplingOptions, seed: int) -> TextRequest:
         assert self.origin is not None

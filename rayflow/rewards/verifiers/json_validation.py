@@ -1,4 +1,4 @@
-"""Validates JSON text with `jsonschema`. Only the worker process of `json_schema` imports this module."""
+"""Validates JSON text with `jsonschema`. It is imported late, since the library is an extra."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class UnusableSchemaError(ValueError):
     """No response could be validated against the schema."""
 
 
-def check(schema: str, response: str | None = None) -> str:
+def check(schema: str, response: str | None = None, names_keyword: bool = False) -> str:
     """Why the response is invalid, or why the schema alone is unusable; "" if all is well."""
     if response is None:
         try:
@@ -37,7 +37,9 @@ def check(schema: str, response: str | None = None) -> str:
     except RecursionError:
         return TOO_DEEP
     try:
-        return "" if _validator(schema).is_valid(value) else VIOLATION
+        if (broken := next(_validator(schema).iter_errors(value), None)) is None:
+            return ""
+        return f"{VIOLATION} ({broken.validator})" if names_keyword else VIOLATION
     except RecursionError:
         return TOO_DEEP
     except OverflowError:  # `multipleOf` on a number that no float holds
