@@ -13,8 +13,9 @@ from rayflow.core.schema import schema_of
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.retention import ERASED, trained_versions, training_run
 from rayflow.refresh.table.changes import Attempt
+from rayflow.refresh.table.deleted import keys_of, text_key
 from rayflow.refresh.table.delta import PreferenceTable
-from rayflow.refresh.table.held_out import day_file, stored_days, text_key, write_rows
+from rayflow.refresh.table.held_out import day_file, stored_days, write_rows
 from rayflow.refresh.todo import read_back
 from rayflow.sources.columns.paths import MISSING, value_at
 from rayflow.sources.dedup import normalized
@@ -51,12 +52,14 @@ class Matches:
 
     Attributes:
         prompts: the last message of each, by `text_key`.
+        keys: what `deleted.txt` keeps of them.
         ids, files: those that are rows of the table, and the data files that hold them.
         first_version: the earliest version since which any of them was stored.
         first_trained: the same, of the table's rows alone; 0 for `refresh.initial_data`.
     """
 
     prompts: dict[str, str] = field(default_factory=dict)
+    keys: set[str] = field(default_factory=set)
     ids: set[str] = field(default_factory=set)
     files: set[str] = field(default_factory=set)
     first_version: int = 0
@@ -69,10 +72,12 @@ def find_rows(folder: RefreshFolder, wanted: RowFilter) -> Matches:
     for _, row in table.stored_rows([*_PROMPT_COLUMNS, "responses", "thoughts"]):
         if wanted.matches(prompt := _prompt(row), [*row["responses"], *(row["thoughts"] or ())]):
             found.prompts[text_key(prompt)] = prompt.question
+            found.keys.update(keys_of(prompt, wanted.text))
     versions = [table.head]
     for path, day in _prompt_files(folder):
-        own = {text_key(row): row.question for row in read_back(path) if wanted.matches(row, [])}
-        found.prompts |= own
+        own = [row for row in read_back(path) if wanted.matches(row, [])]
+        found.prompts |= {text_key(row): row.question for row in own}
+        found.keys.update(key for row in own for key in keys_of(row, wanted.text))
         versions += [folder.day_record(day).get("first_version", 0)] if own else []
     # A prompt goes with all its rows, also those of an old version in which the text does not occur.
     by_attempt, trained = table.versions_by_attempt(), []

@@ -167,7 +167,7 @@ class RefreshFolder:
         return self.held_out / f"version-{version}"
 
     def deleted_keys(self) -> list[str]:
-        """See `held_out.text_key`."""
+        """See `table.deleted`."""
         return _read_lines(self.root / "deleted.txt") or []
 
     def add_deleted(self, keys: Iterable[str]) -> None:

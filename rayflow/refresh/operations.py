@@ -171,7 +171,7 @@ def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool, console: 
             for text in list(found.prompts.values())[:_NUM_LISTED]:
                 console.print(f"  {text[-200:]!r}", markup=False, highlight=False, soft_wrap=True)
             raise ConfigError(f"Found {prompts}. Nothing was deleted: add --yes to erase them for good.")
-        folder.add_deleted(found.prompts)
+        folder.add_deleted(found.keys)
         _write_without(folder, found.ids, lease)
         lost = erase_copies(folder, found)
     told = [f"Deleted {prompts}. Later refreshes skip them, also if a file still has them."]

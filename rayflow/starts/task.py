@@ -16,6 +16,7 @@ from rayflow.rewards.verifiers.json_fields import json_object
 from rayflow.sources.prompt_template import written_target
 
 _SHORT_WORDS = 5
+_STRAY_FRACTION = 0.02
 _MOST_LISTED, _LONGEST_LIST = 30, 1200
 """Labels and characters. Canned replies are a closed set too."""
 _SEPARATORS = (";", "|", ",")
@@ -32,7 +33,7 @@ class Answers:
     Attributes:
         shapes: cells that are an "object", a "list" of alternatives, a "list in text", "code" or "long".
         texts: how often each answer occurs; counting ends where there are too many for labels.
-        longest, longest_list: of the first item and of the entire cell, in bytes, which bound the tokens.
+        longest, longest_list: of the first item and of the entire cell, as a generous number of tokens.
         items: how often each item of a list occurs.
     """
 
@@ -49,14 +50,15 @@ class Answers:
         text, whole = (
             each.strip() for each in (written_target(listed or value), written_target(value, True))
         )
-        self.longest_list = max(self.longest_list, len(whole.encode(errors="replace")))
+        self.longest_list = max(self.longest_list, _most_tokens(whole))
         if len(self.items) <= MAX_LABELS and isinstance(items := json_object(value), list):
             self.items.update({str(each) for each in items if not isinstance(each, dict | list)})
             self.shapes["several"] += len(items) != 1
+        self.shapes["JSON list"] += isinstance(json_object(value), list)
         self.shapes["empty list"] += text == "[]"
         self.shapes["decimal"] += re.fullmatch(r"-?\d*\.\d+", text) is not None
         self.total += 1
-        self.longest = max(self.longest, len(text.encode(errors="replace")))
+        self.longest = max(self.longest, _most_tokens(text))
         if len(self.texts) <= 4 * MAX_LABELS:
             self.texts[text] += 1
         self.shapes["object"] += json_object(text) is not None
@@ -68,6 +70,10 @@ class Answers:
     def are_mostly(self, shape: str) -> bool:
         """Whether over half of the cells have this shape."""
         return 2 * self.shapes[shape] > self.total
+
+    def is_common(self, number: int) -> bool:
+        """Whether so many cells are more than a few stray ones."""
+        return number > _STRAY_FRACTION * self.total
 
     @property
     def labels(self) -> Counter[str]:
@@ -87,7 +93,9 @@ class Answers:
                 {_plain(p) for parts in cells for p in parts[each]} for each in (slice(1), slice(1, None))
             )
             is_closed_set = is_closed(len(labels), self.texts.total()) and len(labels) <= len(cells)
-            if is_closed_set and first & later and not any(map(_is_prose, self.texts)):
+            num_joined = sum(number for text, number in self.texts.items() if separator in text)
+            are_joined = first & later and num_joined > _STRAY_FRACTION * self.texts.total()
+            if is_closed_set and are_joined and not any(map(_is_prose, self.texts)):
                 return separator, sorted(labels.values())
         return None
 
@@ -116,13 +124,15 @@ class Task:
 
 def task_of(answers: Answers) -> Task:
     """The first kind that fits: several labels, JSON, one label, commands or code, free text, or short answers."""
-    if answers.shapes["several"] and is_closed(len(answers.items), answers.total):
+    has_lists = answers.is_common(answers.shapes["JSON list"])
+    if has_lists and answers.shapes["several"] and is_closed(len(answers.items), answers.total):
         told = f"lists of {count(len(answers.items), 'label')}. Each item counts, in any order (F1)."
         request = "Reply with a JSON list of those that apply"
         return Task(told, {"kind": "json_fields"}, tuple(sorted(answers.items)), request)
     if answers.are_mostly("object"):
         return Task("JSON objects. Each field counts, in any order (F1).", {"kind": "json_fields"})
-    if answers.shapes["empty list"] and answers.items:  # a question would have at least one right answer
+    # A question would have at least one right answer.
+    if has_lists and answers.is_common(answers.shapes["empty list"]) and answers.items:
         return Task(
             "lists, some of them empty. Each item counts, in any order (F1).", {"kind": "json_fields"}
         )
@@ -152,6 +162,12 @@ def task_of(answers: Answers) -> Task:
             f"free text. Similarity to the reference counts (chrF++).{alternatives}", {"kind": "chrf"}
         )
     return Task(f"short texts. An exact match counts, in any case.{alternatives}", exact)
+
+
+def _most_tokens(text: str) -> int:
+    """A byte takes at most one token. In a long text, the words take less than half as many as their letters."""
+    size = len(text.encode(errors="replace"))
+    return max(min(size, 64), size - sum(map(len, re.findall(r" ?[A-Za-z][a-z]+", text))) // 2)
 
 
 def _is_prose(text: str) -> bool:

@@ -11,26 +11,20 @@ from itertools import chain, islice
 
 from rayflow.config import PromptSource
 from rayflow.config.refresh import INITIAL_DAY, RefreshConfig, for_date
-from rayflow.core.ids import prompt_id
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import DataError
 from rayflow.refresh.corrections import with_first_template
 from rayflow.refresh.days import Days, has_prompts
 from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.table.deleted import DeletedRows, text_key
 from rayflow.refresh.table.recipe import TODO_LAYOUT
 from rayflow.refresh.todo import line, read_back
-from rayflow.sources.dedup import normalized
 from rayflow.sources.read import read
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.files import replacing
 from rayflow.storage.paths import Place, names_in
 
 HELD_OUT, DELETED = "in prompts.evaluation", "deleted from the table"
-
-
-def text_key(row: Prompt) -> str:
-    """The same for a prompt in any case and spacing."""
-    return prompt_id(normalized(row.text), ())
 
 
 def without_held_out(
@@ -41,9 +35,11 @@ def without_held_out(
     if config.refresh.promote is not None and source is not None:
         earlier = (row for day in stored_days(folder) for row in read_back(day_file(folder, day)))
         reasons = dict.fromkeys(map(text_key, chain(_usable(source), earlier)), HELD_OUT)
-    reasons |= dict.fromkeys(folder.deleted_keys(), DELETED)
+    deleted = DeletedRows(folder.deleted_keys())
     for row in rows:
         reason = reasons.get(text_key(row)) if reasons and isinstance(row, Prompt) else None
+        if isinstance(row, Prompt) and row in deleted:
+            reason = DELETED
         if reason is None or (reason == HELD_OUT and row.prompt_id in kept):
             yield row
         else:
@@ -57,7 +53,7 @@ def store_held_out(
 
     A prompt that is in the `table` has trained, and is skipped. Returns a warning for each unreadable file.
     """
-    excluded, warnings = {*map(text_key, table), *folder.deleted_keys()}, []
+    trained, deleted, warnings = set(map(text_key, table)), DeletedRows(folder.deleted_keys()), []
     uncopied = {INITIAL_DAY, *folder.finished_days()}.difference(stored_days(folder))
     configs = {day: with_first_template(config, folder, day) for day in uncopied} | days.configs
     folder.held_out.mkdir(exist_ok=True)
@@ -66,7 +62,8 @@ def store_held_out(
         assert source is not None
         try:
             if has_prompts(source):
-                write_rows(day_file(folder, day), (r for r in _usable(source) if text_key(r) not in excluded))
+                rows = (row for row in _usable(source) if text_key(row) not in trained and row not in deleted)
+                write_rows(day_file(folder, day), rows)
             elif day in days.sources and source.name == days.sources[day].name:
                 write_rows(day_file(folder, day), ())
         except DataError as error:

@@ -17,8 +17,8 @@ from rayflow.rewards.functions.calls import Request
 
 COLUMN = "column:"
 """In `arguments`, the prefix of a column's name."""
-RESPONSE_NAMES = ("response", "completions", "solution_str", "solution_strs", "completion", "completion_ids")
-"""The first of these that a function has receives the response."""
+RESPONSE_NAMES = ("completions", "solution_str", "solution_strs", "response", "completion", "completion_ids")
+"""The first of these that a function has receives the response. For TRL and verl, `response` is a column."""
 TOKEN_IDS = "completion_ids"
 LIST_NAMES = ("completions", "solution_strs", TOKEN_IDS)
 """A function with one of these takes all responses of a prompt at once, and every argument as a list."""
@@ -211,8 +211,10 @@ class Signature:
     def _offered(self, prompt: Prompt, columns: dict[str, Any]) -> dict[str, Any]:
         """Everything that a parameter receives by its name."""
         offered = _verl_values(prompt, columns) | columns | _row_values(prompt)
+        if self.is_foreign:  # these libraries pass a column as it is, also one that is named like ours
+            offered |= {name: columns[name] for name in ROW_NAMES if name in columns}
         if self.is_trls:
-            offered["prompts"] = prompt.prompt if prompt.prompt is not None else offered["messages"]
+            offered["prompts"] = prompt.prompt if prompt.prompt is not None else list(prompt.messages)
         if self._response == "solution_strs":
             offered |= {f"{name}s": offered[name] for name in VERL_NAMES if name in offered}
         return offered
@@ -221,7 +223,7 @@ class Signature:
         """What `**kwargs` receives: the columns, the target, and what TRL or verl would pass."""
         keywords = dict(columns)
         if prompt.target is not None:
-            keywords["target"] = prompt.target
+            keywords["target"] = offered["target"]
         if self._response == "solution_str":
             keywords |= {"data_source": None, "extra_info": {}}
         extra = (*VERL_NAMES, "prompts") if self._response in (*LIST_NAMES, "solution_str") else ()
