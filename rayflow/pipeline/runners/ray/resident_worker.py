@@ -154,7 +154,19 @@ class ResidentWorker:
 
         host = ray.util.get_node_ip_address()
         if self._store is None:
-            self._store = TCPStore(host, 0, world_size, True, _COLLECTIVE_TIMEOUT, wait_for_workers=False)
+            # By itself, the store would listen on every interface.
+            server = socket.create_server(
+                (host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET
+            )
+            address = host, server.getsockname()[1]
+            self._store = TCPStore(
+                *address,
+                world_size,
+                True,
+                _COLLECTIVE_TIMEOUT,
+                wait_for_workers=False,
+                master_listen_fd=server.detach(),
+            )
         return host, self._store.port
 
     async def train(self, job: TrainJob, rank: int, world_size: int, address: tuple[str, int]) -> None:

@@ -30,6 +30,7 @@ from rayflow.pipeline.runners.ray.auth import keep_token_private, make_private_t
 from rayflow.pipeline.runners.ray.checkpoints import is_begun_by_ray_train
 from rayflow.pipeline.runners.ray.cloud_metadata import without_metadata_queries
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, listening
+from rayflow.pipeline.runners.ray.loopback import on_loopback
 from rayflow.pipeline.runners.ray.lost_nodes import reporting_lost_nodes
 from rayflow.pipeline.runners.ray.monitor import (
     record_step,
@@ -99,6 +100,7 @@ class RayRunner:
                 with (
                     environment({} if self._elsewhere or has_gpus else malloc_tunables() | polls),
                     without_metadata_queries(),
+                    contextlib.nullcontext() if self._elsewhere else on_loopback(),
                 ):
                     context = ray.init(
                         # "local", for with None Ray would join a cluster that someone else runs on this machine.
