@@ -109,8 +109,8 @@ class ReferenceOptions(Options):
             difference between the engine and the reference model.
         max_difference: the report warns if the two sources differ by more than this, as the mean absolute difference
             of a response's summed log-probability, in nats.
-        precision: the dtype of the forward pass. The log-softmax is always float32. Use "4bit" with QLoRA
-            (`train.adapter.base: 4bit`).
+        precision: the dtype of the forward pass. If unset, float32 for a model that was trained in it, else bfloat16.
+            The log-softmax is always float32. Use "4bit" with QLoRA (`train.adapter.base: 4bit`).
         batch_tokens: padded tokens per forward pass.
     """
 
@@ -118,7 +118,7 @@ class ReferenceOptions(Options):
     source: Literal["recompute", "sampler"] = "recompute"
     check_fraction: float = Field(default=0.05, ge=0, le=1)
     max_difference: float = Field(default=0.5, gt=0)
-    precision: Literal["float32", "bfloat16", "4bit"] = "bfloat16"
+    precision: Annotated[Literal["float32", "bfloat16", "4bit"] | None, Earlier(null="bfloat16")] = None
     batch_tokens: int = Field(default=4096, gt=0)
 
 

@@ -4,6 +4,7 @@ What changed                    What to write
 a new setting                   `Earlier(absent=VALUE)` at the field: VALUE does what was done without it
 a new name of a setting         `Earlier(names=("old_name",))` at the field
 another default of a setting    `Earlier(defaults=(OLD,))` at the field
+a default that became None      `Earlier(null=OLD)` at the field, if None does what OLD did wherever that was right
 a class or function that moved  a line in `registry.MOVED`
 another layout of a file        a higher number in its `versions.Format`, and the step from the number before
 
@@ -33,11 +34,13 @@ class Earlier:
         absent: the value that does what versions without the setting did; left out for a setting of the first version.
         names: what it was called, the first name first. They are still understood.
         defaults: what it was if a configuration did not say, in any version but this.
+        null: what a fingerprint has in place of None.
     """
 
     absent: Any = _ALWAYS
     names: tuple[str, ...] = ()
     defaults: tuple[Any, ...] = ()
+    null: Any = None
 
     @property
     def is_newer(self) -> bool:
@@ -79,6 +82,7 @@ def fingerprinted(value: Any, dumped: Any) -> Any:
         found = {}
         for name, setting in dumped.items():
             earlier = _earlier(type(value)).get(name, Earlier())
+            setting = earlier.null if setting is None else setting
             if setting != earlier.absent:
                 found[(*earlier.names, name)[0]] = fingerprinted(getattr(value, name, None), setting)
         return found

@@ -251,7 +251,7 @@ def engine_needs(options: KindOptions, engine: Engine | type[Engine] | None = No
     """What an engine declares; without `engine`, only what its settings say."""
     needs = declared(EngineNeeds, engine, options)
     # An older plugin may keep its server's URL in an attribute of this name.
-    needs = replace(needs, endpoint=needs.endpoint is True)
+    needs = replace(needs, endpoint=needs.endpoint is True, dtype=needs.dtype or "bfloat16")
     # Or have methods of these names for its own use.
     return needs if needs.stay_resident else replace(needs, load_model=None, sleep=None)
 

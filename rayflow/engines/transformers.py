@@ -7,16 +7,18 @@ candidates.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import numpy as np
 from pydantic import Field
 
+from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.engines.base import Generation, SamplingOptions, before_stop, check_length
 from rayflow.engines.structured import GrammarCompiler, GrammarMask
@@ -24,16 +26,18 @@ from rayflow.errors import DataError, MissingPackageError, ModelError
 from rayflow.models.chat.decoding import ResponseDecoder
 from rayflow.models.chat.tokenizer import read_tokenizer
 from rayflow.models.device_map import place
-from rayflow.models.downcast import warn_of_downcast
+from rayflow.models.downcast import default_dtype, warn_of_downcast
 from rayflow.models.loading import load_policy
 from rayflow.models.prefix_sharing import why_not_shared
-from rayflow.models.resolve import check_model_folder, loadable, num_positions, tokenizer_source
+from rayflow.models.resolve import check_model_folder, context_of, loadable, tokenizer_source
 from rayflow.runtime.activity import count_tokens
 from rayflow.runtime.hardware import computed_in, torch_dtype
 
 if TYPE_CHECKING:
     from rayflow.engines.decode import Stops
 
+_ENCODER_AREA, _DECODER_AREA = 1 << 25, 1 << 28
+"""A batch's prompts times the square of the longest: all are padded to it, and an encoder's bias is for each head."""
 _UNSHARED_BATCH_TOKENS = 8192
 
 
@@ -64,9 +68,9 @@ class TransformersEngine:
         """Samples with transformers alone, for machines or models that vLLM does not support.
 
         Attributes:
-            dtype: of the weights and the forward pass.
+            dtype: of the weights and the forward pass. None: float32 for a model that was trained in it, else bfloat16.
             device: "auto" takes a GPU where there is one, or all that the worker has where one has no room.
-            max_model_len: longest sequence in tokens; None takes the model's own limit.
+            max_model_len: longest sequence in tokens; None takes the model's own limit, or 4,096 if it has none.
             max_batch_rows: responses that are computed together; fewer need less memory.
             trust_remote_code: run Python code that comes with the model.
         """
@@ -74,7 +78,7 @@ class TransformersEngine:
         HARDWARE = frozenset({"device", "max_batch_rows"})
 
         kind: str = "transformers"
-        dtype: Literal["float32", "bfloat16", "float16"] = "bfloat16"
+        dtype: Annotated[Literal["float32", "bfloat16", "float16"] | None, Earlier(null="bfloat16")] = None
         device: str = "auto"
         max_model_len: int | None = None
         max_batch_rows: int = Field(default=128, gt=0)
@@ -106,7 +110,7 @@ class TransformersEngine:
             self._tokenizer = read_tokenizer(loadable(tokenizer_source(model)), options.trust_remote_code)
             loaded = load_policy(
                 model,
-                computed_in(torch_dtype(options.dtype), device),
+                computed_in(torch_dtype(options.dtype or default_dtype(model)), device),
                 trust_remote_code=options.trust_remote_code,
             )
         except (OSError, ValueError) as error:
@@ -134,7 +138,7 @@ class TransformersEngine:
     @property
     def max_model_len(self) -> int:
         """Longest sequence, prompt and response together, in tokens."""
-        own = num_positions(self._model.config) or 1 << 20
+        own = min(context_of(self._model.config, self.options.max_model_len), 1 << 20)
         return min(self.options.max_model_len or own, own)
 
     async def generate(
@@ -189,7 +193,8 @@ class TransformersEngine:
         """Answer everything that waits; by another request's turn there may be nothing left."""
         taken = [self._waiting.popleft() for _ in range(len(self._waiting))]
         alive = [request for request in taken if request.answer.set_running_or_notify_cancel()]
-        for batch in _batches(alive, self.options.max_batch_rows):
+        area = _ENCODER_AREA if self._model.config.is_encoder_decoder else _DECODER_AREA
+        for batch in _batches(alive, self.options.max_batch_rows, area):
             self._answer(batch)
 
     def _answer(self, batch: Sequence[_Request]) -> None:
@@ -198,7 +203,7 @@ class TransformersEngine:
             answers = self._generate(batch)
         except Exception as error:  # whatever it is, somebody waits for it
             if len(batch) == 1:
-                batch[0].answer.set_exception(error)
+                batch[0].answer.set_exception(_of_one_prompt(error, len(batch[0].prompt)))
                 return
         else:
             for request, answer in zip(batch, answers, strict=True):
@@ -281,7 +286,20 @@ class TransformersEngine:
             self._model = self._decoder = None
 
 
-def _batches(requests: Sequence[_Request], max_rows: int) -> Iterator[list[_Request]]:
+def _of_one_prompt(error: Exception, num_tokens: int) -> Exception:
+    """A prompt that alone exhausts the memory fails only its row."""
+    if not isinstance(error, MemoryError) and not re.search(
+        "out of memory|can't allocate memory", str(error)
+    ):
+        return error
+    return DataError(
+        f"A prompt of {num_tokens:,} tokens does not fit into memory. Shorten it, or lower the engine's max_batch_rows."
+    )
+
+
+def _batches(
+    requests: Sequence[_Request], max_rows: int, max_area: int = _DECODER_AREA
+) -> Iterator[list[_Request]]:
     """Requests with the same sampling, of about the same length (padding costs), up to `max_rows` rows or one."""
     by_sampling: dict[SamplingOptions, list[_Request]] = {}
     for request in requests:
@@ -289,7 +307,13 @@ def _batches(requests: Sequence[_Request], max_rows: int) -> Iterator[list[_Requ
     for alike in by_sampling.values():
         alike.sort(key=lambda request: len(request.prompt))
         size = max(1, max_rows // alike[0].num_rows)
-        yield from (alike[i : i + size] for i in range(0, len(alike), size))
+        batch: list[_Request] = []
+        for request in alike:
+            if batch and (len(batch) == size or (len(batch) + 1) * len(request.prompt) ** 2 > max_area):
+                yield batch
+                batch = []
+            batch.append(request)
+        yield batch
 
 
 def _uniforms(request: _Request) -> Any:

@@ -25,7 +25,7 @@ from rayflow.engines.base import Generation, SamplingOptions, before_stop, check
 from rayflow.errors import DataError, EngineDeadError, MissingPackageError, ModelError, StageError
 from rayflow.models.chat.decoding import ResponseDecoder
 from rayflow.models.chat.tokenizer import read_tokenizer
-from rayflow.models.downcast import warn_of_downcast
+from rayflow.models.downcast import default_dtype, warn_of_downcast
 from rayflow.models.resolve import base_of, check_model_folder, loadable, tokenizer_source
 from rayflow.models.vllm import reload
 from rayflow.models.vllm.adapter_check import INSPECTION, WORKER_EXTENSION, check_applied
@@ -59,7 +59,7 @@ class VllmEngine:
         """Samples with vLLM, one engine per worker. None leaves a choice to vLLM, or on CPU to a measured value.
 
         Attributes:
-            dtype: of the weights and the forward pass.
+            dtype: of the weights and the forward pass. None: float32 for a model that was trained in it, else bfloat16.
             max_model_len: longest sequence in tokens; None takes the model's own limit, on GPUs as far as the cache has
                 room for it.
             tensor_parallel_size: GPUs that one copy of the model is spread over.
@@ -82,7 +82,9 @@ class VllmEngine:
         )
 
         kind: str = "vllm"
-        dtype: Literal["auto", "float32", "bfloat16", "float16"] = "bfloat16"
+        dtype: Annotated[
+            Literal["auto", "float32", "bfloat16", "float16"] | None, Earlier(null="bfloat16")
+        ] = None
         max_model_len: int | None = Field(default=None, gt=0)
         tensor_parallel_size: int = Field(default=1, gt=0)
         gpu_memory_utilization: float = Field(default=0.9, gt=0, le=1)
@@ -224,8 +226,8 @@ class VllmEngine:
         """Sample from another model or adapter from now on; see `EngineNeeds`. No request may be in flight.
 
         Returns:
-            False, after which the engine must be closed, for another architecture, other stop tokens, an adapter that
-            the engine was not started for, new weights that it cannot load in place, or an engine that has died.
+            False, after which the engine must be closed, for another architecture or dtype, other stop tokens, an
+            adapter that the engine was not started for, new weights that it cannot load in place, or a dead engine.
         """
         check_model_folder(model)
         path, lora_arguments = loadable(base_of(model) or model), adapter_arguments(model)
@@ -244,7 +246,8 @@ class VllmEngine:
         from vllm.engine.arg_utils import AsyncEngineArgs
 
         engine, stop_token_ids = self._engine, set(self._stop_token_ids)
-        model_config = AsyncEngineArgs(**self._started_with | {"model": path}).create_model_config()
+        own = {"model": path, "dtype": self._arguments(path, self._is_cpu)["dtype"]}
+        model_config = AsyncEngineArgs(**self._started_with | own).create_model_config()
         self._read_tokenizer(model, model_config)
         # vLLM adds the stop tokens of the model that it was started with to every request.
         if reload.architecture(model_config) != self._architecture or stop_token_ids - {
@@ -283,9 +286,14 @@ class VllmEngine:
     def _arguments(self, path: str, is_cpu: bool) -> dict[str, Any]:
         """Arguments of AsyncEngineArgs."""
         options = self.options
+        # vLLM's "auto" would take a half precision for float32 weights.
+        kept = default_dtype(path)
+        dtype = (
+            kept if options.dtype is None or (options.dtype, kept) == ("auto", "float32") else options.dtype
+        )
         arguments: dict[str, Any] = {
             "model": path,
-            "dtype": options.dtype,
+            "dtype": dtype,
             # -1: as long as fits. With None vLLM does not start where one sequence of the model's full length does not.
             "max_model_len": options.max_model_len or (None if is_cpu else -1),
             "tensor_parallel_size": options.tensor_parallel_size,
@@ -303,7 +311,7 @@ class VllmEngine:
             # All GPUs of the engine are its worker's own. Inside an actor vLLM might ask Ray for others.
             arguments["distributed_executor_backend"] = "mp"
         if is_cpu:
-            arguments |= self._cpu_arguments()
+            arguments |= self._cpu_arguments(dtype)
         arguments |= options.extra
         if (
             options.head_dtype == "float32" and not is_cpu
@@ -311,16 +319,16 @@ class VllmEngine:
             arguments["hf_overrides"] = {"head_dtype": "float32", **(arguments.get("hf_overrides") or {})}
         return arguments
 
-    def _cpu_arguments(self) -> dict[str, Any]:
+    def _cpu_arguments(self, dtype: str) -> dict[str, Any]:
         """What differs on CPU."""
         import torch
 
         options = self.options
         # vLLM's "auto" is a half precision, whatever the weights are stored in.
-        wanted = torch.bfloat16 if options.dtype == "auto" else torch_dtype(options.dtype)
+        wanted = torch.bfloat16 if dtype == "auto" else torch_dtype(dtype)
         computed = computed_in(wanted, "cpu")
         arguments: dict[str, Any] = {
-            "dtype": options.dtype if computed == wanted else computed,
+            "dtype": dtype if computed == wanted else computed,
             # A chunked prefill rewinds the request's generator, which torch's CPU generators cannot: a seeded
             # request would end the engine. Without it vLLM batches at least max_model_len tokens.
             "enable_chunked_prefill": False,

@@ -5,23 +5,33 @@ Its starting weights are usually bfloat16 numbers, and a small update leaves the
 
 from __future__ import annotations
 
-from rayflow.models.resolve import CHECKSUMS
+from typing import Literal
+
+from rayflow.models.resolve import CHECKSUMS, base_of, config_path, file_of
 from rayflow.runtime.waiting import notify
 from rayflow.storage.files import read_json
-from rayflow.storage.paths import Place, as_place
+from rayflow.storage.paths import Place
 
 
-def is_trained_in_float32(folder: Place) -> bool:
-    """Whether it holds a full model that rayflow saved in float32. Only rayflow writes the checksums."""
-    config = folder / "config.json"
-    return (folder / CHECKSUMS).is_file() and config.is_file() and read_json(config).get("dtype") == "float32"
+def is_trained_in_float32(model: Place | str) -> bool:
+    """Whether rayflow saved this model in float32, or the base of this adapter. Only rayflow writes the checksums."""
+    full = base_of(str(model)) or str(model)
+    config = config_path(full)
+    # The configuration comes first: it is in the cache, and asking the Hub for a missing file takes a request.
+    is_float32 = config is not None and read_json(config).get("dtype") == "float32"
+    return is_float32 and file_of(full, CHECKSUMS) is not None
 
 
-def warn_of_downcast(path: str, dtype: object) -> None:
-    """`path` is the local directory that an engine loads, and `dtype` the torch dtype that it computes in."""
+def default_dtype(model: Place | str) -> Literal["bfloat16", "float32"]:
+    """What a model is loaded, trained further and served in, unless the user sets a dtype."""
+    return "float32" if is_trained_in_float32(model) else "bfloat16"
+
+
+def warn_of_downcast(model: str, dtype: object, setting: str = "dtype from its engine") -> None:
+    """`dtype` is what the model computes in, and `setting` is the user's setting that asked for it."""
     name = str(dtype).removeprefix("torch.")
-    if name != "float32" and is_trained_in_float32(as_place(path)):
+    if name != "float32" and is_trained_in_float32(model):
         notify(
             f"Warning: a model that was trained in float32 is loaded in {name}, which can round its update away. "
-            "Set dtype: float32 in its engine, such as sample.engine."
+            f"To keep the update, remove {setting}, or set it to float32."
         )

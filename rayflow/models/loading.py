@@ -11,6 +11,7 @@ from rayflow.models.adapter_loading import import_peft as import_peft
 from rayflow.models.adapter_loading import load_adapter, untie
 from rayflow.models.adapter_names import bare_name, unwrapped
 from rayflow.models.checkpoint import check_loading_info, checkpoint_tensors
+from rayflow.models.downcast import default_dtype, warn_of_downcast
 from rayflow.models.quantization import (
     check_quantization,
     dequantize_arguments,
@@ -326,12 +327,12 @@ Precision = Literal["bfloat16", "float32", "4bit"]
 """Of the weights, and of what is computed with them; weights of 4 bits compute in bfloat16, and are not trained."""
 
 
-def load_model(model: str, precision: Precision, trainable: bool = False) -> nn.Module:
+def load_model(model: str, precision: Precision | None, trainable: bool = False) -> nn.Module:
     """A causal language model from safetensors, on the CPU, without remote code.
 
     Args:
         model: local folder or hub id; of an adapter, the model that it belongs to is loaded with it.
-        precision: of the weights.
+        precision: of the weights; None: `default_dtype`.
         trainable: whether an adapter is trained on.
 
     Raises:
@@ -434,16 +435,19 @@ def check_one_label(model: str) -> None:
 
 
 @contextlib.contextmanager
-def _loading(model: str, precision: Precision) -> Iterator[torch.dtype]:
+def _loading(model: str, precision: Precision | None) -> Iterator[torch.dtype]:
     """Around transformers' loading; gives what the precision stands for where the model will be."""
     import torch
 
     device = "cuda" if torch.cuda.is_available() else "cpu"
     if device == "cpu":
         keep_freed_memory()
+    is_float32 = (precision or default_dtype(model)) == "float32"
+    dtype = computed_in(torch.float32 if is_float32 else torch.bfloat16, device)
+    warn_of_downcast(model, dtype, "precision from train and reference")
     try:
         with _quiet():
-            yield computed_in(torch.float32 if precision == "float32" else torch.bfloat16, device)
+            yield dtype
     except (OSError, ValueError, KeyError, RuntimeError) as error:
         raise ModelError(f"Model '{model}' cannot be loaded: {error}") from error
 

@@ -44,6 +44,8 @@ _CONTENT = (
     *("tokenizer_config.json", "special_tokens_map.json", "added_tokens.json", "merges.txt"),
     *_TEMPLATES,
 )
+_DEFAULT_CONTEXT = 4096
+"""Attention with a bias needs memory in the square of the length: 40,000 tokens take 50 GB in t5-small."""
 CHECKSUMS = "checksums.json"
 """SHA-256 of every file of a model that was trained here, beside them: a flipped bit would load silently."""
 NO_MODEL = "fake"
@@ -553,9 +555,17 @@ def num_experts(config: Mapping[str, Any]) -> int:
     return next((text[name] for name in names if isinstance(text.get(name), int)), 0)
 
 
-def context_length(model: str) -> int:
-    """Longest sequence that a model's configuration allows, in tokens."""
-    return num_positions(read_config(model)) or sys.maxsize
+def context_length(model: str, max_model_len: int | None = None) -> int:
+    """Longest sequence that a model's configuration allows, in tokens; see `context_of`."""
+    return context_of(read_config(model), max_model_len)
+
+
+def context_of(config: Any, max_model_len: int | None = None) -> int:
+    """The limit of a transformers configuration. A model without one, such as T5 or BLOOM, gets `max_model_len`."""
+    text = config.get_text_config()
+    has_attention = getattr(text, "num_attention_heads", None) is not None
+    own = num_positions(config) or getattr(text, "max_seq_len", None)
+    return own or max_model_len or (_DEFAULT_CONTEXT if has_attention else sys.maxsize)
 
 
 def num_positions(config: Any) -> int | None:

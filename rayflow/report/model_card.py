@@ -202,11 +202,11 @@ def serve_command(model: Place, engine: KindOptions | None = None) -> str:
     if (base := base_of(str(model))) is None:
         return _server(str(model), gpus) + dtype
     if _serving(model) or adapter_config(str(model)).get("use_dora"):
-        return f"rayflow merge {shlex.quote(str(model.parent.parent))} merged && {_server('merged', gpus)}"
+        return f"rayflow merge {shlex.quote(str(model.parent.parent))} merged && {_server('merged', gpus)}{dtype}"
     name, _, revision = base.partition("@") if is_hub_id(base) else (base, "", "")
     rank = max(16, 1 << (adapter_config(str(model)).get("r", 8) - 1).bit_length())
     options = f"{f' --revision {revision}' if revision else ''} --enable-lora --max-lora-rank {rank}"
-    return f"{_server(name, gpus)}{options} --lora-modules trained={shlex.quote(str(model))}"
+    return f"{_server(name, gpus)}{dtype}{options} --lora-modules trained={shlex.quote(str(model))}"
 
 
 def _serving(adapter: Place) -> str:

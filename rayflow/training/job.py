@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
+from rayflow.models.downcast import default_dtype
 from rayflow.models.fused_layers import FusedLayers
 from rayflow.storage.paths import Place, as_place
-from rayflow.training.options import Objective, TrainOptions
+from rayflow.training.options import Objective, Precision, TrainOptions
 
 if TYPE_CHECKING:
     from rayflow.training.memory_settings import MemorySettings
@@ -42,6 +43,11 @@ class TrainJob:
     memory_limit: MemorySettings | None = None
     ordinary_path: Place | None = None
     fused_layers: FusedLayers = "auto"
+
+    @property
+    def precision(self) -> Precision:
+        """`options.precision`, or else the one that keeps what the starting model has learned."""
+        return self.options.precision or default_dtype(self.model_path)
 
     @property
     def metrics_path(self) -> Place:

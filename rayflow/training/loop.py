@@ -52,6 +52,7 @@ def train(
         StageError: the loss is not finite; it names the step and the prompts.
         GpuMemoryError: a GPU ran out of memory; it holds the settings to try next (see `out_of_memory`).
     """
+    job = replace(job, options=job.options.model_copy(update={"precision": job.precision}))
     with expandable_segments():
         settings = agreed_settings(job, backend)
         with reporting_out_of_memory(job, settings, in_pass=False):

@@ -99,7 +99,7 @@ class ModelSize:
     whole_logits: bool = False
     shares_prompts: bool = True
 
-    def loaded(self, precision: str = "bfloat16") -> float:
+    def loaded(self, precision: str | None = None) -> float:
         """Bytes of the weights where the model is only read; "auto": as they are stored."""
         if precision == "auto":
             return self.stored

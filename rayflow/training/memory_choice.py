@@ -97,7 +97,7 @@ def _tokens_on_cpus(job: TrainJob, num_workers: int) -> int:
     wanted = max(sizes.unsplit, whole if sizes.shared and whole <= _GROUP_SLACK * default else 0)
     if wanted <= default or not Path("/proc/meminfo").exists() or not (size := model_size(job.model_path)):
         return default
-    if not processor_has(torch_dtype(options.precision)):
+    if not processor_has(torch_dtype(options.precision or "bfloat16")):
         options = options.model_copy(update={"precision": "float32"})
     # The total, not the free memory: a resumed run then makes the same passes.
     fitting = most_tokens(size, options, num_workers, memory_bytes()[0] / 2 / num_workers, sizes)

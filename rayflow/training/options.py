@@ -187,8 +187,9 @@ class TrainOptions(Options):
         max_grad_norm: the global gradient norm is clipped to this value. 0 turns clipping off.
         optimizer: "adamw", or "adafactor", which takes less memory. Under DeepSpeed, Adafactor works on flattened
             partitions, so its update differs from the paper's and depends on the number of workers.
-        precision: the dtype of the forward and backward pass. Gradients are always accumulated in float32, and the
-            optimizer keeps float32 master weights. CPUs without native bf16 compute in float32.
+        precision: the dtype of the forward and backward pass. If unset, float32 for a model that was trained in it,
+            else bfloat16. Gradients are always accumulated in float32, and the optimizer keeps float32 master weights.
+            CPUs without native bf16 compute in float32.
         rounding: how the float32 master weights become the bfloat16 weights that are trained and saved. "stochastic"
             keeps small updates on average. "nearest" is what DeepSpeed does by itself: a weight changes only once its
             updates add up to half the distance to the next bfloat16 number.
@@ -228,7 +229,7 @@ class TrainOptions(Options):
     weight_decay: float = Field(default=0.0, ge=0)
     max_grad_norm: float = Field(default=1.0, ge=0)
     optimizer: Literal["adamw", "adafactor"] = "adamw"
-    precision: Precision = "bfloat16"
+    precision: Annotated[Precision | None, Earlier(null="bfloat16")] = None
     rounding: Annotated[Rounding, Earlier(absent="stochastic")] = "stochastic"
     micro_batch_tokens: Annotated[int, Field(ge=1), _or_auto(PositiveInt)] = 2048
     gradient_checkpointing: Annotated[bool, _or_auto(bool)] = False

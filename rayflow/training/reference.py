@@ -28,7 +28,7 @@ class ReferenceScorer:
     def __init__(
         self,
         model: str,
-        precision: str = "bfloat16",
+        precision: str | None = None,
         micro_batch_tokens: int = 4096,
         share_prompt: str | bool = "auto",
     ) -> None:

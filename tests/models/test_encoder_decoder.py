@@ -17,8 +17,10 @@ from rayflow.core.registry import FAMILIES
 from rayflow.core.rows import Prompt
 from rayflow.engines.base import SamplingOptions
 from rayflow.engines.transformers import TransformersEngine
+from rayflow.errors import DataError
 from rayflow.models.chat.decoding import ResponseDecoder
 from rayflow.models.chat.template import prompt_token_ids, response_token_ids
+from rayflow.models.chat.text_loss import lost_characters
 from rayflow.models.resolve import load_tokenizer
 from rayflow.training.memory import model_size
 from rayflow.training.pack import pack
@@ -221,3 +223,42 @@ def test_the_dry_run_refuses_what_cannot_work(setting, advice, t5, tmp_path):
     (tmp_path / "run.yaml").write_text(json.dumps(job(t5, tmp_path)))
     done = CliRunner().invoke(app, ["run", str(tmp_path / "run.yaml"), "--dry-run", "--set", setting])
     assert done.exit_code and advice in " ".join(f"{done.output} {done.exception}".split())
+
+
+def test_one_long_document_fails_only_its_row(t5, tmp_path):
+    data = tmp_path / "rows.jsonl"
+    data.write_text("".join(json.dumps({"prompt": "a " * size}) + "\n" for size in (20, 40_000, 30)))
+    settings = {"runs_dir": str(tmp_path), "compute.runner": "local", "sample.max_tokens": 4}
+    output = rayflow.generate(t5, str(data), str(tmp_path / "out.jsonl"), settings, quiet=True)
+    first, long, last = map(json.loads, output.read_text().splitlines())
+    assert None not in (first["response"], last["response"]) and "context of 4096" in long["response_error"]
+
+
+def test_a_long_prompt_has_a_batch_of_its_own_and_its_lack_of_memory_is_a_data_error(t5, monkeypatch):
+    engine = TransformersEngine(TransformersEngine.Config(max_model_len=6000))
+    engine.setup(t5)
+    generate, sizes = engine._generate, []
+
+    def within_memory(batch):
+        sizes.append(len(batch))
+        if len(batch[0].prompt) > 10:
+            raise RuntimeError("DefaultCPUAllocator: can't allocate memory")
+        return generate(batch)
+
+    async def ask():
+        sampling = SamplingOptions(num_candidates=1, max_tokens=2)
+        prompts = (np.full(size, 4, np.int32) for size in (3, 5000, 4))
+        return await asyncio.gather(
+            *(engine.generate(p, sampling, 0) for p in prompts), return_exceptions=True
+        )
+
+    monkeypatch.setattr(engine, "_generate", within_memory)
+    first, long, last = asyncio.run(ask())
+    engine.close()
+    assert sizes == [2, 1] and first.responses and last.responses
+    assert isinstance(long, DataError) and "5,000 tokens does not fit" in str(long)
+
+
+def test_a_less_than_sign_is_not_mistaken_for_that_of_the_unknown_token(t5):
+    tokenizer = load_tokenizer(t5)
+    assert lost_characters(tokenizer, "a <", tokenizer.encode("a <")) == {"<": 1}

@@ -20,6 +20,7 @@ from rayflow.config.generate import GenerateConfig
 from rayflow.core.formatting import count
 from rayflow.core.options import build
 from rayflow.core.rows import SOURCE_COLUMN, Example, Failure, GivenPrompt, Prompt
+from rayflow.engines.base import engine_needs
 from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError, RewardError
 from rayflow.models.chat.episode import episodes_of
 from rayflow.models.chat.multi_turn import SeveralTurns, as_read
@@ -32,6 +33,7 @@ from rayflow.models.chat.template import (
 )
 from rayflow.models.resolve import chat_template, context_length, load_tokenizer, resolve_model
 from rayflow.pipeline.checks.lengths import short_responses
+from rayflow.pipeline.checks.long_prompts import long_prompts
 from rayflow.pipeline.checks.ratings import ignored_ratings
 from rayflow.pipeline.checks.tokenization import tokenization_notes
 from rayflow.pipeline.method import Method
@@ -88,6 +90,7 @@ class Looked:
     doubts: tuple[str, ...] = ()
     ranker: RankerEncodeStage | None = None
     returns_all_rows: bool = False
+    max_model_len: int | None = None
 
     def warnings(self) -> list[str]:
         """What may have been meant otherwise, beginning with the source's name."""
@@ -140,6 +143,8 @@ def look_at(plan: Plan) -> list[Looked]:
         looked = Looked(stage.source, seen, resolve_model(plan.config.model), plan.config.chat)
         # A generation drops no row, and copies the columns that it does not read.
         looked = replace(looked, returns_all_rows=isinstance(plan.config, GenerateConfig))
+        if isinstance(plan.config, RunConfig | GenerateConfig):
+            looked = replace(looked, max_model_len=engine_needs(plan.config.sample.engine).max_model_len)
         if isinstance(encode := plan.stages.get("encode"), RankerEncodeStage):
             looked = replace(looked, ranker=encode)
         if stage.source.mix or seen.unread or seen.taken_as(FOR_REWARDS):
@@ -161,6 +166,8 @@ def look_at(plan: Plan) -> list[Looked]:
             looked = replace(
                 looked, doubts=(*short_responses(plan.config, seen.first), *ignored_ratings(plan, seen))
             )
+        elif isinstance(stage, PromptStage):
+            looked = replace(looked, doubts=tuple(long_prompts(plan, stage)))
         found.append(looked)
     return found
 
@@ -298,7 +305,7 @@ def unreadable(looked: Looked) -> list[str]:
     """
     rows, reasons = looked.survey.first, []
     try:
-        tokenizer, context = load_tokenizer(looked.model), context_length(looked.model)
+        tokenizer, context = load_tokenizer(looked.model), context_length(looked.model, looked.max_model_len)
         pairs = pair_encoder(looked.model, tokenizer)
     except ModelError:
         return []  # said where rows are shown

@@ -44,7 +44,7 @@ def start_steps(config: RunConfig, for_training: bool = False) -> list[Step]:
         span = (0, _MAX_STAY_PROMPTS) if for_training else None
         prompts = PromptStage(name=name, source=source, shard_size=size, span=span)
     model = drift_start(config)
-    precision: Precision = (
+    precision: Precision | None = (
         "4bit" if for_training and _has_quantized_targets(config) else config.train.precision
     )
     distributions = TopLogprobsStage(

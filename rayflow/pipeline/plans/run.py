@@ -13,7 +13,7 @@ from typing import Any
 
 from rayflow.config import RunConfig
 from rayflow.core.options import KindOptions, build
-from rayflow.engines.base import SamplingOptions
+from rayflow.engines.base import SamplingOptions, engine_needs
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.checks.accepted import stored_accepted_warning
@@ -190,6 +190,7 @@ def _given(config: RunConfig, model: str, method: Method) -> list[tuple[Stage, .
         answers=answers,
         pool=config.compute.encode,
         preferred=preferred,
+        max_model_len=engine_needs(config.sample.engine).max_model_len,
         chat=config.chat,
         limits=config.pair_limits,
     )
@@ -223,6 +224,7 @@ def _baseline(
             pool=config.compute.encode,
             chat=config.chat,
             compared=True,
+            max_model_len=engine_needs(config.sample.engine).max_model_len,
         )
     else:
         answer = sample_stage(config, f"{part}-sample-sft", (prompts,), model, sampling, "baseline")

@@ -142,7 +142,7 @@ class Resources:
 
     work: Literal["generate", "forward", "train"]
     models: tuple[str, ...]
-    precision: str = "auto"
+    precision: str | None = "auto"
     accepted_only: bool = False
     alternative: str = ""
     engine: EngineNeeds = EngineNeeds()

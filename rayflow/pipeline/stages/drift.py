@@ -35,7 +35,7 @@ class TopLogprobsStage(ShardStage):
     """
 
     model: str
-    precision: Precision
+    precision: Precision | None
     model_is_input: bool = False
 
     reads: ClassVar[type[Row]] = Tokens
@@ -48,7 +48,7 @@ class TopLogprobsStage(ShardStage):
 
     def identity(self) -> dict[str, Any]:
         """The precision."""
-        return {"precision": self.precision}
+        return {"precision": self.precision or "bfloat16"}
 
     def resources(self) -> Resources:
         """A forward pass."""

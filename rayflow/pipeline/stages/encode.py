@@ -75,6 +75,7 @@ class EncodeStage(ShardStage):
         chat: how prompts are shown, and thoughts told from answers.
         limits: which pairs are not kept.
         compared: whether the answers are compared with others, and nothing learns from them.
+        max_model_len: the limit for a model without one of its own.
     """
 
     model: str
@@ -83,6 +84,7 @@ class EncodeStage(ShardStage):
     chat: ChatOptions = AS_GIVEN
     limits: PairLimits = PairLimits()
     compared: bool = False
+    max_model_len: int | None = None
 
     @property
     def writes(self) -> type[Row]:
@@ -130,7 +132,7 @@ class EncodeStage(ShardStage):
         """Load the tokenizer, and look up how long a sequence may be."""
         self._tokenizer = load_tokenizer(self.model)
         self._responses = ResponseDecoder(self._tokenizer)
-        self._context = context_length(self.model)
+        self._context = context_length(self.model, self.max_model_len)
 
     async def process(self, rows: Sequence[Any]) -> Sequence[Encoded | Failure]:
         """Row by row; one without an answer is a failure."""

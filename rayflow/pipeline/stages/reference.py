@@ -84,7 +84,7 @@ class ReferenceStage(ShardStage):
         """Where the numbers come from; how many tokens go through at once changes nothing."""
         options = self.options
         given: dict[str, Any] = {
-            "precision": options.precision,
+            "precision": options.precision or "bfloat16",
             "source": options.source,
             "paired": self.paired,
         }
@@ -216,7 +216,7 @@ class LogprobStage(ShardStage):
 
     def identity(self) -> dict[str, Any]:
         """The precision; how many tokens go through at once changes nothing."""
-        return {"precision": self.options.precision}
+        return {"precision": self.options.precision or "bfloat16"}
 
     def check(self, context: CheckContext) -> None:
         """Weights that can be dequantized."""

@@ -22,9 +22,10 @@ from rayflow.engines.base import Engine, SamplingOptions
 from rayflow.engines.transformers import TransformersEngine
 from rayflow.errors import DataError, RewardError
 from rayflow.evaluation.win_rate import comparable, compare, compare_all
-from rayflow.models.chat.reasoning import split
+from rayflow.models.chat.reasoning import split, without_reasoning
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, prompt_token_ids
 from rayflow.models.device_map import num_gpus_for
+from rayflow.models.downcast import default_dtype
 from rayflow.models.kv_cache import kv_cache
 from rayflow.pipeline.stages.base import read_rows, row_failure
 from rayflow.rewards.base import close_reward, reads_reasoning, reward_needs, scores_of
@@ -94,12 +95,11 @@ class ProxyJudge:
         size, cache = model_size(model), kv_cache(model)
         if size is None or cache is None:
             return options
-        weights = size.loaded(options.dtype) + self.reward_bytes
+        dtype = options.dtype or default_dtype(model)
+        weights = size.loaded(dtype) + self.reward_bytes
         room = sum(free[: num_gpus_for(weights, free) or None]) - weights
         prompt = max((len(row.text.encode(errors="replace")) for row in rows), default=0) / _BYTES_PER_TOKEN
-        each = cache.attention_bytes(
-            prompt + self.sampling.max_tokens, 4 if options.dtype == "float32" else 2
-        )
+        each = cache.attention_bytes(prompt + self.sampling.max_tokens, 4 if dtype == "float32" else 2)
         fitting = int(_CACHE_SHARE * room / (each + cache.recurrent_bytes))
         return options.model_copy(update={"max_batch_rows": max(1, min(options.max_batch_rows, fitting))})
 
@@ -126,6 +126,8 @@ class ProxyJudge:
         seed = sampling_seed(self.seed, "validate", row.prompt_id)
         try:
             ids = prompt_token_ids(engine.tokenizer, row, self.chat)
+            if self.sampling.structured_outputs:
+                ids = without_reasoning(engine.tokenizer, ids, self.chat.thoughts)
             made = await engine.generate(ids, self.sampling, seed)
         except DataError as error:
             return error
@@ -193,7 +195,7 @@ class Validation:
         reward = build("reward", self.reward)
         return reward.models if reward_needs(reward).pairwise else None
 
-    def judge(self, sources: list[Artifact], folder: Place, seed: int, precision: str) -> ProxyJudge:
+    def judge(self, sources: list[Artifact], folder: Place, seed: int, precision: str | None) -> ProxyJudge:
         """Gather the baseline's rows in one file, for all workers."""
         path = folder / "validation.parquet"
         view = Answered if self.rankers is None else Answers

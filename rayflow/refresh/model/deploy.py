@@ -19,6 +19,7 @@ from rich.console import Console
 
 from rayflow.config.refresh import PromoteOptions
 from rayflow.errors import ConfigError, RayflowError
+from rayflow.models.downcast import default_dtype
 from rayflow.redaction import hide
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.model.serving import Pointer
@@ -108,6 +109,7 @@ def deploy(folder: RefreshFolder, pointer: Pointer, console: Console) -> None:
     variables = {
         "RAYFLOW_MODEL": pointer.model,
         "RAYFLOW_MODEL_VERSION": str(pointer.version),
+        "RAYFLOW_MODEL_DTYPE": default_dtype(pointer.model),
         "RAYFLOW_BASE_MODEL": pointer.base_model or "",
         "RAYFLOW_PREVIOUS_MODEL": pointer.previous_model or "",
         "RAYFLOW_CHANGED_BY": pointer.by,

@@ -71,7 +71,7 @@ class DeepSpeedBackend:
         toolchain for minutes at the first use.
         """
         deepspeed = import_deepspeed()
-        options = job.options.model_copy(update={"precision": self._precision(job.options.precision)})
+        options = job.options.model_copy(update={"precision": self._precision(job.precision)})
         scorer = build_scorer(replace(job, options=options))
         if options.optimizer == "adafactor" and self.rank == 0:
             warnings.warn(
