@@ -33,6 +33,7 @@ from rayflow.rewards.base import close_reward
 from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.read import read
 from rayflow.starts.project import write_project
+from tests.losses.test_margin_dpo_nll import RECIPE, recipe_of
 
 ROOT = Path(__file__).parents[1]
 LEFT = (
@@ -52,7 +53,7 @@ def test_a_folder_to_start_from_holds_a_run_that_can_be_changed(
     write_project(tmp_path / "my job")
     monkeypatch.chdir(tmp_path / "my job")
     config = load_config("run.yaml")
-    assert config.name == "my-job" and config.sample.num_candidates == 64
+    assert config.name == "my-job" and config.sample.num_candidates == 8
     assert [Path(source.path).name for source in config.sources] == ["prompts.jsonl", "evaluation.jsonl"]
     assert all(Path(source.path).exists() for source in config.sources)
     assert "# " in Path("run.yaml").read_text(encoding="utf-8"), "it is commented"
@@ -73,8 +74,7 @@ def test_every_start_has_rows_that_its_reward_can_score(start, tmp_path, monkeyp
     assert config.reward.kind == {"sentiment": "rule", "function": "rule", "rubric": "judge"}.get(
         start, start
     )
-    if start in ("math", "code", "exact", "choice", "json_schema"):
-        assert (config.train.loss.kind, config.select.kind) == ("cross_entropy", "top_k"), "RAFT"
+    assert recipe_of(config) == RECIPE
     heading = Path("run.yaml").read_text(encoding="utf-8").partition("\n")[0]
     schema = json.loads(Path(heading.removeprefix("# yaml-language-server: $schema=")).read_text())
     jsonschema.Draft7Validator(schema).validate(yaml.safe_load(Path("run.yaml").read_text(encoding="utf-8")))

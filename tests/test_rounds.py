@@ -4,6 +4,7 @@ import json
 import re
 from pathlib import Path
 
+import pyarrow.parquet as pq
 import pytest
 import torch
 from safetensors.torch import load_file
@@ -462,3 +463,15 @@ def test_a_cancelled_job_names_its_best_model_and_its_page_was_live(job, monkeyp
     )
     assert "Round 2 is running" in pages[0] and 'http-equiv="refresh"' in pages[0]
     assert "The job is not finished" in Path("runs/job/report.html").read_text()
+
+
+def test_each_round_stays_close_on_other_ordinary_prompts(job):
+    settings = job(4, 8)
+    run = rayflow.run(settings, {"train.stay_close": 1, "evaluate.drift": {"max_tokens": 4}}, quiet=True)
+    first, second = (
+        pq.read_table(next(run.folder.glob(f"round-{number}/*-train/ordinary.parquet")))[
+            "prompt_id"
+        ].to_pylist()
+        for number in (1, 2)
+    )
+    assert first[:8] != second[:8] and sorted(first) == sorted(second)

@@ -7,7 +7,7 @@ prompts:
   train: {path: jobs/prompts/sentiment-train.jsonl}
   evaluation: null                          # only needed with refresh.train or refresh.promote
 
-# The recommended recipe. `auto` solves beta for each prompt by itself, so every night selects alike.
+# RSO with SFT and DPO. `auto` solves beta for each prompt by itself, so every night selects alike.
 select: {kind: rejection, beta: auto, num_accepted: 8}
 pair: {kind: first_round, ties: random}
 train: {loss: {kind: sft_dpo}, learning_rate: auto}

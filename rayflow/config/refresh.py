@@ -288,7 +288,7 @@ class RefreshConfig(RunConfig):
     @model_validator(mode="after")
     def _samples_once(self) -> RefreshConfig:
         if self.rounds.num != 1:
-            raise ValueError("a refresh has one round: remove rounds")
+            raise ValueError("a refresh has one round: set rounds: {num: 1, prompts_per_round: null}")
         if self.loss_reads_sampler:
             raise ValueError(
                 "train.loss reads the sampler's log-probability of each token, which a table does not store: use "

@@ -78,6 +78,7 @@ FAMILIES: dict[str, dict[str, str]] = {
     },
     "loss": {
         "sigmoid_norm": "rayflow.losses.sigmoid_norm:SigmoidNorm",
+        "margin_dpo_nll": "rayflow.losses.margin_dpo_nll:MarginDpoNll",
         "sft_dpo": "rayflow.losses.sft_dpo:SftDpo",
         "dpo_per_token": "rayflow.losses.dpo_per_token:DpoPerToken",
         "hinge_norm": "rayflow.losses.hinge_norm:HingeNorm",

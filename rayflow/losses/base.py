@@ -109,6 +109,8 @@ class Loss(Protocol):
             it then gets no wrong answer as chosen, and no tie of two poor responses.
         mostly_imitates: that term outweighs the others. The loss then gets the default selection and pairing of
             `sft_dpo`, and the learning rates of SFT.
+        top_margin_fraction: with `uses_rewards`, it gets only this fraction of the prompts (see `training.margins`).
+            It then gets the default selection and pairing of `margin_dpo_nll`.
         separable: its items add up to terms that each read the log-probabilities of one pair or of one response. A
             large group is then split between its pairs, and over workers, without being read twice. The loss still gets
             whole groups; the log-probabilities of the other parts are constants then. By default it is not. A
@@ -149,6 +151,7 @@ class Needs:
     mostly_imitates: bool = False
     tokens: bool = False
     sampler: bool = False
+    top_margin_fraction: float | None = None
 
     @property
     def scores(self) -> bool:
@@ -174,6 +177,7 @@ class _Declaration:
     mostly_imitates: bool = False
     separable: bool = False
     part_units: Mapping[str, str] | None = None
+    top_margin_fraction: float | None = None
 
 
 def needs(loss: Loss) -> Needs:
@@ -199,6 +203,7 @@ def needs(loss: Loss) -> Needs:
         part_units=own.part_units,
         tokens=own.uses_tokens or own.uses_sampler,
         sampler=own.uses_sampler,
+        top_margin_fraction=own.top_margin_fraction,
     )
 
 

@@ -1,4 +1,4 @@
-"""The recommended loss after rejection sampling: SFT on the chosen responses, and a small DPO term.
+"""A loss for the pairs of rejection sampling: SFT on the chosen responses, and a small DPO term.
 
 DPO alone learns only the difference between two accepted responses, and nothing from their having been accepted.
 """

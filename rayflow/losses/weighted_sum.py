@@ -101,6 +101,7 @@ class WeightedSum:
         self.uses_targets = any(each.targets for each in read)
         self.uses_unpaired = any(each.unpaired for each in read)
         self.separable = all(each.separable for each in read)
+        self.top_margin_fraction = next(filter(None, (each.top_margin_fraction for each in read)), None)
 
     def __call__(self, inputs: LossInputs) -> LossResult:
         """Loss of every item of `unit`: float32. With the parts' own metrics, if they have any."""

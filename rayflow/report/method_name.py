@@ -16,6 +16,7 @@ _LOSSES = {
     "info_nca": "InfoNCA",
     "ipo": "IPO",
     "lipo_lambda": "LiPO-λ",
+    "margin_dpo_nll": "margin-weighted DPO + NLL",
     "nca": "NCA",
     "qrpo": "QRPO",
     "r_dpo": "R-DPO",

@@ -21,6 +21,7 @@ def night_values(run: dict[str, Any]) -> dict[str, Any]:
         "name": run["name"],
         "daily_path": "days/{date}" + (suffix or ".jsonl"),
         "unset": unset,
+        "has_rounds": "rounds" in run,
         "is_verified": "source" not in run and reward is not None and reward["kind"] in _VERIFIED,
         "can_compare": reward is not None,
         "initial_data": train["path"] if is_split and not unset else None,

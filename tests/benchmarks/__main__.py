@@ -15,7 +15,8 @@ from rayflow.runtime.main_memory import request_huge_pages
 NAMES = (
     "job",
     "rounds",
-    "online",
+    "grpo",
+    "recipe",
     "tables",
     "nights",
     "labels",

@@ -1,4 +1,4 @@
-"""8b-node.yaml on a rendered cluster: a head and two workers that share nothing but an S3 server.
+"""8b-rso.yaml on a rendered cluster: a head and two workers that share nothing but an S3 server.
 
 Only models, data, sizes and GPUs are replaced. One worker samples, the other scores, and both train.
 """
@@ -72,7 +72,7 @@ def job(bucket, tiny_model, tmp_path, monkeypatch):
     for name in ("policy", "reward"):
         copy(tmp_path / name, bucket / name)
     settings = {
-        "extends": str(ROOT / "jobs/configs/gpu/8b-node.yaml"),
+        "extends": str(ROOT / "jobs/configs/gpu/8b-rso.yaml"),
         "model": str(bucket / "policy"),
         "reward": {"model": str(bucket / "reward")},
         "prompts": {
@@ -123,7 +123,7 @@ def cluster(job, tmp_path_factory):
 def test_the_8b_job_searches_on_two_nodes_and_survives_the_loss_of_one(
     cluster, bucket, proxy, tiny_model, tmp_path
 ):
-    head, root, lost = cluster.head, bucket / "runs/8b-node", []
+    head, root, lost = cluster.head, bucket / "runs/8b-rso", []
 
     def preempt_before_the_first_model_is_saved(method, path):
         if method == "PUT" and "/3e-04/model/" in path and not lost:
@@ -215,7 +215,7 @@ def test_two_scheduled_nights_on_that_cluster(cluster, job, bucket, tmp_path):
     )
     assert rayflow("schedule", *add, options).returncode == 0
     codes = [rayflow("schedule", "run-now", "nightly", "--date", day).returncode for day in days]
-    table = json.loads(rayflow("table", bucket / "runs/8b-node", "--json").stdout)
+    table = json.loads(rayflow("table", bucket / "runs/8b-rso", "--json").stdout)
     first, second = sorted(table["history"], key=lambda night: night["date"])
     assert codes == [first["exit_code"], second["exit_code"]] and codes[1] in (0, 3)
     assert [night["table"]["rows"] for night in (first, second)] == [40, 80]

@@ -77,6 +77,7 @@ EXPECTED = {
     "ipo": Method(K, K // 2, "ipo", reference=True),
     "lipo": Method(K, 0, "lipo_lambda", reference=True),
     "margin": Method(K, ALL_PAIRS, "margin_weighted", reference=True),
+    "margin-dpo-nll": Method(N, 1, "margin_dpo_nll", reference=True),
     "min-of-m": Method(N, 1, "sigmoid_norm", reference=True),
     "nca": Method(K, 0, "nca", reference=True),
     "qrpo": Method(K, 0, "qrpo", reference=True),

@@ -51,7 +51,7 @@ MADE_BEFORE = {
 }
 """Models and data that another job makes first or that are large, and what takes their place here."""
 MADE_BEFORE |= dict.fromkeys(
-    ("gpu/8b-node", "gpu/8b-lora"),
+    ("gpu/8b-node", "gpu/8b-rso", "gpu/8b-lora"),
     (
         "reward.model={classifier}",
         "sample.max_tokens=64",

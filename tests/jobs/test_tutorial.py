@@ -54,7 +54,9 @@ def plan_of(name: str) -> str:
 
 def estimates_in(plan: str) -> str:
     """Without the stages that take less than a GPU hour."""
-    return re.sub(r"(?m)^.* under 1 +under 1\n", "", plan[plan.index("Learning rate search:") :])
+    return re.sub(
+        r"(?m)^.* under 1 +under 1\n", "", plan[re.search("^estimate ", plan, re.MULTILINE).start() :]
+    )
 
 
 def shown(name: str) -> re.Pattern[str]:
@@ -77,7 +79,7 @@ def among_the_stand_ins(stand_ins: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 @pytest.mark.parametrize("name", NAMES)
 def test_the_page_shows_the_plan_that_the_dry_run_prints(name: str) -> None:
     plan = plan_of(name)
-    (served,) = re.findall(rf"runs/{name}/(\S+)/model", PAGE.read_text())
+    (served,) = re.findall(rf"runs/{name}/round-\d+/(\S+)/model", PAGE.read_text())
     assert f"\n{served} " in plan
     assert shown(name).search(PAGE.read_text())[0] == estimates_in(plan), (
         "run python -m tests.jobs.test_tutorial"
@@ -119,7 +121,7 @@ def test_own_data_replaces_the_dataset_and_the_reward_model(stand_ins: Path) -> 
     assert "problems.jsonl" in output and "Skywork" not in output and "ultrafeedback" not in output
 
 
-NODE = "jobs/configs/gpu/8b-node.yaml"
+NODE = "jobs/configs/gpu/8b-rso.yaml"
 DEDICATED = ("--gpus-sampling=16", "--gpus-reward=4", "--gpus-train=8", "--gpu-type=H100")
 
 

@@ -1,4 +1,4 @@
-"""The recommended recipe: its loss, its defaults, and the configurations that ship it."""
+"""RSO with `sft_dpo`: its loss, its defaults, and the configurations that ship it."""
 
 import pytest
 
@@ -6,7 +6,6 @@ from rayflow.config import RunConfig, load_config, schema_of
 from rayflow.pipeline.checks.settings import check_method, loss_advice
 from rayflow.pipeline.method import Method
 from rayflow.report.method_name import method_name
-from rayflow.starts.project import write_project
 from rayflow.training.search import first_rate
 from tests.losses.helpers import inputs, make, value_and_gradient
 
@@ -50,7 +49,7 @@ def test_the_loss_alone_names_the_recipe():
 def test_a_run_that_names_no_method_keeps_the_papers_and_is_told():
     config = configured(train={})
     assert recipe_of(config) == ("rejection", 0.5, "first_round", "drop", "sigmoid_norm")
-    assert ["train.loss: sft_dpo" in line for line in loss_advice(config)] == [True]
+    assert ["train.loss: margin_dpo_nll" in line for line in loss_advice(config)] == [True]
 
 
 def test_with_a_verifier_only_right_responses_are_imitated():
@@ -63,18 +62,11 @@ def test_the_search_begins_at_the_rate_of_sft():
     assert first_rate(configured().train, 135e6, 16) == 7e-5
 
 
-@pytest.mark.parametrize("name", ["facts", "refresh", "gpu/8b-node", "gpu/8b-lora", "gpu/smoke"])
+@pytest.mark.parametrize("name", ["facts", "refresh", "gpu/8b-rso", "gpu/smoke"])
 def test_the_shipped_jobs_use_it(name):
     path = f"jobs/configs/{name}.yaml"
     assert recipe_of(load_config(path, [], schema_of(path))) == RECIPE
 
 
 def test_a_target_can_be_set_over_auto():
-    assert load_config("jobs/configs/gpu/8b-node.yaml", ["select.beta.ess=4"]).select.beta.ess == 4
-
-
-@pytest.mark.parametrize("reward", ["sentiment", "classifier", "ranker", "http", "ensemble", "chrf"])
-def test_init_uses_it(reward, tmp_path):
-    write_project(tmp_path, reward)
-    config = load_config(tmp_path / "run.yaml")
-    assert recipe_of(config) == RECIPE and config.sample.num_candidates == 64
+    assert load_config("jobs/configs/gpu/8b-rso.yaml", ["select.beta.ess=4"]).select.beta.ess == 4

@@ -11,26 +11,28 @@ prompts:
   evaluation: {path: trl-lib/ultrafeedback-prompt, split: test, limit: 128}
 
 sample:
-  num_candidates: 16
-  temperature: 0.7
+  num_candidates: 8
+  temperature: 1.0
+  top_k: 0
   max_tokens: 1024
   engine: {kind: vllm, max_model_len: 2048}
 
 reward: {kind: classifier, model: Skywork/Skywork-Reward-V2-Qwen3-4B, missing_eos_penalty: 5}
 
-# Rejection sampling (RSO) accepts 2 of 16 candidates, which make a pair. With 8 of 64, this GPU would need days.
-select: {kind: rejection, beta: auto, num_accepted: 2}
+# Each round samples from the model so far, and trains it once. The job ends with the gain, and keeps its best model.
+rounds: {num: auto, prompts_per_round: 256}
 
 # The frozen weights are quantized to 4 bits for training. In bfloat16 they would leave memory for only one short sequence.
 # The reference must be quantized alike, so that it equals the policy at the first step.
 reference: {precision: 4bit}
 train:
-  loss: {kind: sft_dpo}                     # SFT on the better response of each pair, and DPO
+  loss: {kind: margin_dpo_nll}    # DPO with an NLL term, on the half of the prompts with the largest reward margins
   adapter: {kind: lora, rank: 16, base: 4bit}
-  learning_rate: auto                       # tries a few rates, and keeps the best model within the limits
-  batch_size: 16
+  learning_rate: auto             # begins at a guess for the model's size, and follows each round's result
+  batch_size: 8
+  stay_close: 1                   # a KL term on ordinary prompts
 
-evaluate: {num_samples: 2}
+evaluate: {num_samples: 2, temperature: 0.7}
 
 # The local runner executes one stage at a time, so each model has the GPU to itself.
 compute:

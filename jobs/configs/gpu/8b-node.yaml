@@ -11,28 +11,31 @@ prompts:
   evaluation: {path: trl-lib/ultrafeedback-prompt, split: test, limit: 512}
 
 sample:
-  num_candidates: 64
-  temperature: 0.7
+  num_candidates: 8
+  temperature: 1.0
+  top_k: 0
   max_tokens: 2048
   engine: {kind: vllm, max_model_len: 4096}
 
 # A truncated response loses 5 points, so that the policy keeps ending its responses. The unit is the reward model's.
 reward: {kind: classifier, model: Skywork/Skywork-Reward-V2-Qwen3-4B, missing_eos_penalty: 5}
 
-# Rejection sampling (RSO) accepts 8 of 64 candidates, which make 4 pairs. `auto` suits any reward scale.
-select: {kind: rejection, beta: auto, num_accepted: 8}
+# Each round samples from the model so far, and trains it once. The job ends with the gain, and keeps its best model.
+rounds: {num: auto, prompts_per_round: 2048}
+reference: {source: sampler}
 
 # zero_stage, gradient_checkpointing and micro_batch_tokens are chosen from the GPUs' memory.
 train:
-  loss: {kind: sft_dpo}                     # SFT on the better response of each pair, and DPO
-  learning_rate: auto                       # tries a few rates, and keeps the best model within the limits
-  batch_size: 32                            # prompts per optimizer step: up to 128 pairs
+  loss: {kind: margin_dpo_nll}    # DPO with an NLL term, on the half of the prompts with the largest reward margins
+  learning_rate: auto             # begins at a guess for the model's size, and follows each round's result
+  batch_size: 32                  # prompts per optimizer step
+  stay_close: 1                   # a KL term on ordinary prompts
 
-evaluate: {num_samples: 4}
+evaluate: {num_samples: 2, temperature: 0.7}
 
 # Sampling and scoring run at the same time and split the GPUs. The reference pass and training use all eight.
 compute:
-  shard_size: 8
+  shard_size: 32
   sample: {num_workers: 6, num_gpus: 1, num_cpus: 4, in_flight: 4}
   score: {num_workers: 2, num_gpus: 1, num_cpus: 2}
   reference: {num_workers: 8, num_gpus: 1, num_cpus: 2}

@@ -1,4 +1,4 @@
-# The first job on a new GPU machine, with a 135M model. It takes the path of 8b-node.yaml: Ray Data with vLLM and a
+# The first job on a new GPU machine, with a 135M model. It takes the path of 8b-rso.yaml: Ray Data with vLLM and a
 # reward model on GPUs, and a search on Ray Train with NCCL, ZeRO, variable-length attention and checkpoints.
 # It is not meant to improve the model. To use N GPUs: --set=compute.{sample,reference,train}.num_workers=N
 name: smoke

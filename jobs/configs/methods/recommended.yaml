@@ -1,5 +1,5 @@
-# The recommended recipe (jobs/choosing.md): rejection sampling at any reward scale, SFT on the better response of each
-# pair, and a small DPO term.
+# For one round on few prompts (jobs/choosing.md): rejection sampling at any reward scale, SFT on the better response of
+# each pair, and a small DPO term.
 extends: ../sentiment.yaml
 name: recommended
 select: {kind: rejection, beta: auto, num_accepted: 4}

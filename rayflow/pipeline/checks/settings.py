@@ -112,7 +112,9 @@ def right_wrong_warnings(config: RunConfig, method: Method) -> list[str]:
                 f"Loss '{loss}' imitates whatever select '{select.kind}' accepts, wrong answers too. Set "
                 "select.min_reward: 1 to imitate only right ones."
             )
-        elif method.imitates_best:
+        elif (
+            method.imitates_best and not method.needs.top_margin_fraction
+        ):  # partial credit has a small margin
             warnings.append(
                 f"Loss '{loss}' imitates a prompt's preferred response, also where that is not a right answer. Set "
                 "select.min_reward: 1 to imitate only right ones."
@@ -130,14 +132,9 @@ def loss_advice(config: RunConfig) -> list[str]:
     may_name_loss = "loss" in config.train.model_fields_set or config.rounds.overrides
     if may_name_loss or config.source != "sampled" or config.reward is None:
         return []
-    if not Method(config).reward_needs.verifier:
-        return [
-            "train.loss is not set, so this run uses DPO alone. The recommended recipe also imitates the chosen "
-            "responses: train.loss: sft_dpo (see jobs/choosing.md)."
-        ]
     return [
-        "train.loss is not set, so this run uses DPO. With a verifier, RAFT did better in our study: "
-        "train.loss: sft (see jobs/choosing.md)."
+        "train.loss is not set, so this run uses DPO alone. The recommended recipe has train.loss: margin_dpo_nll, "
+        "in rounds (see jobs/choosing.md)."
     ]
 
 

@@ -110,6 +110,7 @@ def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
         "max_restarts": config.compute.max_restarts,
         "validation": Validation.of(config, validated) if validated else None,
         "ordinary": STAY_STAGES[1:] if options.stay_close else (),
+        "shuffles_ordinary": config.evaluate.validation is not None,
         "warning": partial(stored_accepted_warning, config) if config.source == "sampled" else None,
     }
     if not options.searches:

@@ -106,7 +106,9 @@ def next_round(config: RunConfig, history: History) -> Round:
         # It gained, and its excess is removed. The nights' cut would stall a job that has only touched the limit.
         rate = max(rate, float(f"{last.learning_rate * last.scale:.2e}"))
     too_high = [each.learning_rate for each in results.values() if each.harm or each.scale < 1]
-    if rate > last.learning_rate and (not history.is_auto or rate >= min(too_high, default=math.inf)):
+    # Under `stay_close`, the drift stands still also while a model that has learned is changing.
+    may_rise = history.is_auto and not (config.train.stay_close and history.best != START)
+    if rate > last.learning_rate and (not may_rise or rate >= min(too_high, default=math.inf)):
         rate = last.learning_rate
     if history.is_auto:
         return replace(round_, learning_rate=rate, stay_close=tuning.stay_close)

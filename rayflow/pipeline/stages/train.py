@@ -23,6 +23,7 @@ from rayflow.core.rows import (
     Row,
     Scores,
     StartResponse,
+    Task,
     TokenLogprobs,
     never_answered,
 )
@@ -73,6 +74,7 @@ class TrainStage(WholeStage):
         validation: by what the checkpoint is chosen; None keeps the last one.
         objective: what the model puts out for a response.
         ordinary: the stages that hold `StartResponse` rows, for `stay_close`.
+        shuffles_ordinary: by `seed`, so that each round of a job trains on others of those rows.
         warning: makes a sentence about the data from the run's artifacts, or "".
     """
 
@@ -84,6 +86,7 @@ class TrainStage(WholeStage):
     validation: Validation | None = None
     objective: Objective = "policy"
     ordinary: tuple[str, ...] = ()
+    shuffles_ordinary: bool = False
     warning: Callable[[dict[str, Artifact]], str] | None = None
 
     orders: ClassVar[int] = 1
@@ -186,7 +189,8 @@ class TrainStage(WholeStage):
             raise DataError(
                 "train.stay_close has no ordinary prompt that fits the model: set evaluate.drift.prompts."
             )
-        if seed := self.options.stay_close_seed:  # a short training reads only the first rows
+        # A short training reads only the first rows.
+        if seed := self.options.stay_close_seed + self.seed * self.shuffles_ordinary:
             table = table.take(np.random.default_rng(seed).permutation(len(table)))
         with replacing(path := context.artifact.folder / "ordinary.parquet") as pending:
             pq.write_table(table, pending)
@@ -257,8 +261,17 @@ def training_groups(sources: list[Artifact], wanted: Needs) -> Iterator[Training
     Raises:
         DataError: a group lacks the rewards that the loss reads.
     """
+    if wanted.top_margin_fraction is None:
+        return (group for _, group in _task_groups(sources, wanted))
+    from rayflow.training.margins import with_largest_margins
+
+    return with_largest_margins(lambda: _task_groups(sources, wanted), wanted.top_margin_fraction)
+
+
+def _task_groups(sources: list[Artifact], wanted: Needs) -> Iterator[tuple[str, TrainingGroup]]:
     columns = view(
         PairedTokens,
+        Task if wanted.top_margin_fraction else None,
         Endings,
         RefLogprobs if wanted.reference else None,
         Scores if wanted.scores else None,
@@ -280,7 +293,7 @@ def training_groups(sources: list[Artifact], wanted: Needs) -> Iterator[Training
                 )
             if wanted.quantiles:
                 group = replace(group, quantiles=quantiles(group, row.rewards))
-            yield _with_target(group, targets[row.prompt_id]) if targets else group
+            yield getattr(row, "task", ""), _with_target(group, targets[row.prompt_id]) if targets else group
 
 
 def quantiles(group: TrainingGroup, scored: np.ndarray) -> np.ndarray:

@@ -156,6 +156,12 @@ def test_the_next_round_follows_from_the_last_one(last, start, auto_rate, fixed_
         assert (round_.number, round_.start, round_.learning_rate) == (3, start, rate)
 
 
+def test_under_stay_close_a_steady_drift_raises_the_rate_only_before_the_first_gain():
+    close, idle = config_of(train={"loss": "sft", "stay_close": 1}), moved(0.001, failed=["no_gain"])
+    assert next_round(close, history_of(idle)).learning_rate == 2e-5
+    assert next_round(close, history_of(moved(0.001, is_best=True), idle)).learning_rate == 1e-5
+
+
 def test_a_rate_that_did_harm_is_not_tried_again():
     harmful = moved(0.001, harm="It lost.", failed=["mean_loss"], learning_rate=2e-5)
     assert next_round(AUTO, history_of(harmful, moved(0.001, failed=["no_gain"]))).learning_rate == 1e-5

@@ -1,41 +1,50 @@
-"""The other side of `online`: TRL's GRPOTrainer in a process of its own."""
+"""The other side of `grpo`: TRL's GRPOTrainer in a process of its own."""
 
 from __future__ import annotations
 
 import argparse
 import json
 import os
+import time
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+import psutil
 
 from rayflow.config import RunConfig, load_config
 from rayflow.core.options import build
+from rayflow.models.chat.template import prompt_token_ids
 from rayflow.models.vllm.settings import cpu_arguments, prepare_environment
 from rayflow.rewards.base import scored
 from rayflow.runtime.hardware import keep_freed_memory
 from rayflow.runtime.hidden_packages import hide_broken_packages
 from rayflow.sources.read import read_row
 
-NUM_GENERATIONS, PROMPTS_PER_STEP = 8, 2
-_KV_CACHE_GIB = 0.25  # holds a step's sixteen sequences
+NUM_GENERATIONS, PROMPTS_PER_STEP, NUM_CHECKPOINTS = 8, 2, 3
+TRAINING_COST = 3
+"""A trained token counts three times, since a backward pass costs two forward passes."""
+_KV_CACHE_GIB, _MAX_MODEL_LEN = 0.25, 512  # holds a step's sixteen sequences
 
 
-def reward_function(config: RunConfig, tokenizer: Any, generated: list[int]) -> Any:
+def reward_function(config: RunConfig, tokenizer: Any, tokens: list[int]) -> Any:
     """The run's own reward, with its guards and its rule for truncated responses. It also counts the tokens."""
     reward = build("reward", config.reward)
     reward.setup()
 
-    def constraints(completions: list[Any], completion_ids: list[list[int]], row: list[str], **_: Any) -> Any:
-        generated.extend(map(len, completion_ids))
-        cuts = (np.array([ids[-1] != tokenizer.eos_token_id]) for ids in completion_ids)
-        return [
-            float(scored(reward, read_row(json.loads(line)), [messages[0]["content"]], cut).rewards[0])
-            for line, messages, cut in zip(row, completions, cuts, strict=True)
-        ]
+    def task_reward(completions: list[Any], completion_ids: list[list[int]], row: list[str], **_: Any) -> Any:
+        rewards = []
+        for first in range(0, len(row), NUM_GENERATIONS):
+            group, prompt = slice(first, first + NUM_GENERATIONS), read_row(json.loads(row[first]))
+            texts = [each if isinstance(each, str) else each[0]["content"] for each in completions[group]]
+            cut = np.array([ids[-1] != tokenizer.eos_token_id for ids in completion_ids[group]])
+            rewards += scored(reward, prompt, texts, cut).rewards.tolist()
+            size, generated = len(prompt_token_ids(tokenizer, prompt)), sum(map(len, completion_ids[group]))
+            # vLLM computes the prompt once. Padding is not counted.
+            tokens.append(size + generated + TRAINING_COST * (NUM_GENERATIONS * size + generated))
+        return rewards
 
-    return constraints
+    return task_reward
 
 
 def colocate_on_cpu(dtype: str) -> None:
@@ -69,18 +78,18 @@ def colocate_on_cpu(dtype: str) -> None:
 
 
 def train(config: RunConfig, num_steps: int) -> None:
-    """Train on the prompts of the configuration's rounds. The run directory gets `model` and `tokens.txt`."""
+    """The run directory gets the checkpoints, and `points.json` with their seconds and computed tokens."""
     hide_broken_packages()
     keep_freed_memory()  # as rayflow's workers do
     prepare_environment()
     import torch
     from datasets import Dataset
-    from transformers import AutoTokenizer
+    from transformers import AutoTokenizer, TrainerCallback
     from trl import GRPOConfig, GRPOTrainer
 
     lines = Path(config.prompts.train.path).read_text(encoding="utf-8").splitlines()
-    lines = lines[: config.rounds.num * config.rounds.prompts_per_round]
-    tokenizer, generated = AutoTokenizer.from_pretrained(config.model), []
+    tokenizer, tokens, points = AutoTokenizer.from_pretrained(config.model), [], []
+    prompts = [row.get("messages") or row["prompt"] for row in map(json.loads, lines)]
     is_cpu, output = not torch.cuda.is_available(), Path(config.runs_dir, config.name)
     if is_cpu:
         colocate_on_cpu(config.sample.engine.dtype)
@@ -93,32 +102,39 @@ def train(config: RunConfig, num_steps: int) -> None:
         per_device_train_batch_size=NUM_GENERATIONS,
         gradient_accumulation_steps=PROMPTS_PER_STEP,
         max_completion_length=config.sample.max_tokens,
-        temperature=config.sample.temperature,
-        top_k=config.sample.top_k,
         use_vllm=True,
-        vllm_max_model_length=config.sample.engine.max_model_len,
+        vllm_max_model_length=_MAX_MODEL_LEN,
         vllm_importance_sampling_correction=False,  # it would cost another forward pass
         model_init_kwargs={"dtype": "float32"},
         bf16=config.train.precision == "bfloat16",
         gradient_checkpointing=False,
         use_cpu=is_cpu,
         report_to=[],
-        save_strategy="no",
+        save_steps=num_steps // NUM_CHECKPOINTS,
+        save_only_model=True,
         logging_steps=1,
         disable_tqdm=True,
     )
+
+    class Points(TrainerCallback):
+        def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+            seconds = round(time.time() - psutil.Process().create_time())
+            points.append(
+                {"model": f"checkpoint-{state.global_step}", "seconds": seconds, "tokens": sum(tokens)}
+            )
+
     trainer = GRPOTrainer(
         model=config.model,
-        reward_funcs=reward_function(config, tokenizer, generated),
+        reward_funcs=reward_function(config, tokenizer, tokens),
         args=settings,
         train_dataset=Dataset.from_list(
-            [{"prompt": json.loads(each)["messages"], "row": each} for each in lines]
+            [{"prompt": prompt, "row": line} for prompt, line in zip(prompts, lines, strict=True)]
         ),
         processing_class=tokenizer,
+        callbacks=[Points()],
     )
     trainer.train()
-    trainer.save_model(str(output / "model"))
-    (output / "tokens.txt").write_text(str(sum(generated)))
+    (output / "points.json").write_text(json.dumps(points))
 
 
 if __name__ == "__main__":

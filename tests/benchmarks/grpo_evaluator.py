@@ -1,0 +1,119 @@
+"""How `grpo` measures a saved model, whichever side trained it: the task's judge on greedy responses, and drift."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from pydantic import TypeAdapter
+
+from jobs.studies.grpo.tasks import Task
+from rayflow.core.options import RewardOptions, build
+from rayflow.core.rows import Prompt, cut_short
+from rayflow.engines.base import Generation, SamplingOptions
+from rayflow.engines.vllm import VllmEngine
+from rayflow.models.chat.template import prompt_token_ids
+from rayflow.rewards.base import scored
+from rayflow.sources.read import read_row
+
+PROMPTS = Path(__file__).parents[2] / "jobs/prompts"
+_SEQUENCES = 256
+
+
+def read_prompts(path: Path) -> list[Prompt]:
+    return [read_row(json.loads(line)) for line in path.read_text(encoding="utf-8").splitlines()]
+
+
+class Evaluator:
+    """One engine loads each model of a task in turn."""
+
+    def __init__(self, task: Task) -> None:
+        self._task, self._loop, self._rewards = task, asyncio.Runner(), {}
+        self._engine = VllmEngine(VllmEngine.Config(dtype="float32", max_model_len=512, kv_cache_gib=1))
+        self._engine.stay_resident()
+        self._loop.run(self._setup())
+        self._ordinary = self.start_responses("eval")
+
+    async def _setup(self) -> None:
+        self._engine.setup(self._task.model)
+
+    def generate(
+        self, model: str, prompts: list[Prompt], sampling: SamplingOptions, seed: int = 0
+    ) -> list[tuple[Any, Generation]]:
+        """Each prompt's token ids, with its candidates."""
+        room = asyncio.Semaphore(_SEQUENCES // max(2, sampling.num_candidates))
+
+        async def one(number: int, prompt: Prompt) -> tuple[Any, Generation]:
+            ids = prompt_token_ids(self._engine.tokenizer, prompt)
+            async with room:
+                return ids, await self._engine.generate(ids, sampling, seed * 10**6 + 100 * number)
+
+        async def every() -> list[tuple[Any, Generation]]:
+            if not await self._engine.load_model(model):
+                raise SystemExit(f"The engine cannot load {model}.")
+            return await asyncio.gather(*(one(*each) for each in enumerate(prompts)))
+
+        return self._loop.run(every())
+
+    def rewards(self, settings: dict[str, Any], prompt: Prompt, made: Generation) -> Any:
+        """[n], under the task's reward or its judge."""
+        if (key := json.dumps(settings)) not in self._rewards:
+            own = settings | ({"in_process": True} if settings["kind"] == "function" else {})
+            self._rewards[key] = build("reward", TypeAdapter(RewardOptions).validate_python(own))
+            self._rewards[key].setup()
+        return scored(self._rewards[key], prompt, made.responses, cut_short(made.finish_reasons)).rewards
+
+    def rows(self, model: str, prompts: list[Prompt]) -> list[dict[str, Any]]:
+        """Each prompt's greedy response, with the judge's score and the reward."""
+        task = self._task
+        greedy = SamplingOptions(num_candidates=1, temperature=0, max_tokens=task.max_tokens)
+        return [
+            {
+                "response": made.responses[0],
+                "score": float(self.rewards(task.judge, prompt, made)[0]),
+                "reward": float(self.rewards(task.reward, prompt, made)[0]),
+            }
+            for prompt, (_, made) in zip(prompts, self.generate(model, prompts, greedy), strict=True)
+        ]
+
+    def start_responses(self, split: str) -> list[Any]:
+        """The starting model's responses to the bundled ordinary prompts, with its distributions."""
+        from rayflow.training.kl import top_logprobs
+        from rayflow.training.pack import pack
+
+        texts = read_prompts(PROMPTS / f"ordinary-{split}.jsonl")
+        chats = [
+            replace(each, prompt=None, messages=({"role": "user", "content": each.question},))
+            for each in texts
+        ]
+        sampling = SamplingOptions(num_candidates=1, temperature=1.0, top_k=0, max_tokens=64)
+        scorer, rows = _scorer(self._task.model), []
+        for prompt, made in self.generate(self._task.model, chats, sampling):
+            token_ids, logprobs = top_logprobs(scorer.logits(pack([(prompt, made.token_ids)], shared=False)))
+            top = {"top_token_ids": token_ids.flatten().numpy(), "top_logprobs": logprobs.flatten().numpy()}
+            rows.append(SimpleNamespace(prompt_token_ids=prompt, token_ids=made.token_ids, **top))
+        return rows
+
+    def drift(self, model: str) -> float:
+        """KL(start || model) per token, as a run measures it."""
+        from rayflow.training.kl import kl_batch
+
+        scorer = _scorer(model)
+        nats = sum(float(scorer(kl_batch(row))) for row in self._ordinary)
+        return round(nats / sum(len(row.token_ids[0]) for row in self._ordinary), 4)
+
+    def close(self) -> None:
+        """End the engine."""
+        self._engine.close()
+        self._loop.close()
+
+
+def _scorer(model: str) -> Any:
+    from rayflow.models.loading import load_model
+    from rayflow.training.scorers import ResponseScorer
+
+    return ResponseScorer(load_model(model, "float32")).eval().requires_grad_(False)
