@@ -300,7 +300,7 @@ def test_an_adapter_that_vllm_has_no_room_for_is_refused_where_it_would_sample(
 
 def test_weights_of_4_bits_ask_for_such_a_reference_only_where_there_is_one(file: Path) -> None:
     asked = ["train.adapter={base: 4bit}", "train.loss=cross_entropy"]
-    assert load_config(file, asked).reference.precision == "bfloat16"
+    assert load_config(file, asked).reference.precision is None
     load_config(file, [*asked, "reference.precision=4bit"])
 
 

@@ -168,7 +168,7 @@ class Study:
                 time.sleep(2)
             if process.poll():
                 raise SystemExit(f"The job in {job} has failed.")
-            process.send_signal(signal.SIGINT)
+            process.send_signal(signal.SIGTERM)  # a background job may ignore SIGINT
         return points_at(list(points.values()), [limit * sixths / 6 for sixths in (1, 2, 3, 4, 6)])
 
     def _one_round(self, directory: Path, seed: int) -> list[Run]:

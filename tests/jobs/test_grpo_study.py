@@ -1,11 +1,13 @@
 """The rewards, losses and bookkeeping of the comparison with GRPO."""
 
+from operator import attrgetter
+
 import pytest
 import torch
 
 from jobs.studies.grpo import plugins, tasks
 from tests.benchmarks.grpo import best_rate, points_at
-from tests.losses.helpers import inputs, make, value_and_gradient
+from tests.losses.helpers import inputs, make
 
 
 def test_the_rewards():
@@ -16,10 +18,10 @@ def test_the_rewards():
 
 def test_the_winning_plugin_is_the_shipped_loss():
     example = inputs([-12.0, -20.0], [-13.0, -19.0], num_tokens=[8, 10], rewards=[2.5, 0.5])
-    shipped, tried = (
-        value_and_gradient(make(kind), example) for kind in ("margin_dpo_nll", f"{plugins.__name__}:dpo_nll")
+    tried = plugins.dpo_nll(
+        *attrgetter("logprobs", "ref_logprobs", "num_tokens", "pairs", "rewards")(example)
     )
-    torch.testing.assert_close(shipped, tried)
+    torch.testing.assert_close(make("margin_dpo_nll")(example), tried)
 
 
 def test_a_token_that_has_moved_far_is_masked():

@@ -127,10 +127,10 @@ def test_defaults_follow_the_reward_and_the_loss(
 def test_a_verifiers_run_that_names_no_loss_is_told_of_a_better_one(settings: dict) -> None:
     config = verified(settings, train={})
     (advice,) = loss_advice(config)
-    assert config.train.loss.kind == "sigmoid_norm" and "train.loss: sft" in advice
+    assert config.train.loss.kind == "sigmoid_norm" and "train.loss: margin_dpo_nll" in advice
     assert not loss_advice(verified(settings, train={"loss": "dpo"}))
     assert not loss_advice(verified(settings, train={}, rounds={"overrides": [{"train.loss": "sft"}]}))
-    assert "sft_dpo" in loss_advice(verified(settings, train={}, reward=rule("right")))[0]
+    assert "margin_dpo_nll" in loss_advice(verified(settings, train={}, reward=rule("right")))[0]
 
 
 def test_the_default_pairs_every_mixed_prompt_and_counts_the_others(settings: dict) -> None:

@@ -201,7 +201,7 @@ def test_an_engine_in_half_precision_answers(has_half, tiny_model):
 
 @pytest.mark.parametrize("asked", ["auto", "bfloat16", "float16"])
 def test_vllm_is_asked_for_what_the_processor_has(has_half, asked):
-    arguments = VllmEngine(VllmEngine.Config(dtype=asked))._cpu_arguments()
+    arguments = VllmEngine(VllmEngine.Config(dtype=asked))._cpu_arguments(asked)
     assert arguments["dtype"] == (asked if has_half else torch.float32)
 
 

@@ -122,7 +122,9 @@ def counted_and_estimated(family, settings, shape, **options):
     options = TrainOptions(micro_batch_tokens=2**20, **options)
     config = AutoConfig.for_model(family, **{"num_hidden_layers": 2} | settings)
     with torch.device("meta"):
-        model = AutoModelForCausalLM.from_config(config, dtype=getattr(torch, options.precision)).train()
+        model = AutoModelForCausalLM.from_config(
+            config, dtype=getattr(torch, options.precision or "bfloat16")
+        ).train()
         headers = {name: StoredTensor(tuple(w.shape), 2 * w.numel()) for name, w in model.named_parameters()}
         if options.adapter:
             add_adapter(model, ".", options.adapter, seed=0)

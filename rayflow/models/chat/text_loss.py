@@ -21,7 +21,8 @@ _MAX_REMOVED_WORDS = 3
 def lost_characters(tokenizer: Any, text: str, ids: Sequence[int]) -> Counter[str]:
     """The visible characters of a text that its decoded tokens lack."""
     text, decoded = unmarked(text), tokenizer.decode(ids, skip_special_tokens=False)
-    for token in tokenizer.all_special_tokens:  # "<unk>" would make up for the "<" that it stands for
+    # "<unk>" would make up for the "<" that it stands for. A plugin's tokenizer may list no special tokens.
+    for token in getattr(tokenizer, "all_special_tokens", ()):
         decoded = decoded if token in text else decoded.replace(token, "")
     return Counter() if text in decoded else _characters(text) - _characters(decoded)
 

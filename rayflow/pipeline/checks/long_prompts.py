@@ -42,6 +42,8 @@ def long_prompts(plan: Plan, stage: PromptStage) -> list[str]:
         tokenizer = load_tokenizer(model) if suspects else None
     except ModelError:
         return []  # the model's own check says why
+    if max_tokens >= context:
+        return []  # the sample stage's own check refuses that setting
     lengths = []
     for row in suspects:
         with suppress(DataError, ModelError):

@@ -49,7 +49,7 @@ def unread_settings(config: RunConfig) -> list[str]:
         usual = EvaluationOptions()
         told += _of_evaluation(config.evaluate.model_copy(update={name: dict(usual)[name] for name in read}))
     loss = config.train.loss
-    if config.reference != ReferenceOptions() and not method.needs.reference:
+    if config.reference.identity() != ReferenceOptions().identity() and not method.needs.reference:
         told.append(
             f"Loss '{loss.kind}' reads no reference log-probabilities: the reference block has no effect."
         )
