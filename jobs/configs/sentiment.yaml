@@ -17,7 +17,7 @@ sample:
   temperature: 0.7
   top_k: 40
   max_tokens: 48
-  engine: {kind: vllm, dtype: bfloat16, max_model_len: 512}
+  engine: {kind: vllm, max_model_len: 512}
 
 # VADER's sentiment of the response, in [-1, 1], minus 1 if it was truncated at max_tokens. Longer texts contain more
 # positive words, so without the penalty the policy stops ending its responses. Any "module:function" works here.
@@ -27,14 +27,11 @@ reward: {kind: rule, function: "rayflow.rewards.sentiment:compound", missing_eos
 select: {kind: rejection, beta: 0.5, num_accepted: 8}
 pair: {kind: all_pairs}
 
-reference: {precision: bfloat16}
-
 train:
   loss: {kind: hinge_norm, gamma: 0.05}     # or sigmoid_norm, the DPO loss
   num_epochs: 1
   batch_size: 2                             # prompts per optimizer step, each with up to 28 pairs
   learning_rate: 1.0e-4                      # large, since there are four steps
-  precision: bfloat16                        # with float32 master weights
   zero_stage: 1
   checkpoint_every_steps: 10
 

@@ -16,7 +16,7 @@ sample:
   num_candidates: 8
   temperature: 1.0
   max_tokens: 40
-  engine: {kind: vllm, dtype: bfloat16, max_model_len: 384}
+  engine: {kind: vllm, max_model_len: 384}
 
 # `format` is the model's tool call format. The dry run fails if the chat template uses another.
 reward: {kind: tool_call, format: hermes}

@@ -133,7 +133,7 @@ class GrammarMask:
 
 def _validation() -> Any:
     try:
-        from rayflow.core import json_validation
+        from rayflow.engines import json_validation
     except ImportError:
         raise MissingPackageError.of("jsonschema", "sample.structured_outputs.json", "verify") from None
     return json_validation

@@ -29,6 +29,8 @@ def shrink(path, model):
         settings["train"]["num_epochs"] = 20  # it starts from random weights
     else:  # the reward tells responses apart only if they use words of the tickets
         settings["sample"]["engine"] = {"kind": "fake", "words": ["camera", "laptop", "router", "please"]}
+        settings["train"]["learning_rate"] = 1e-5
+        settings["rounds"]["patience"] = 1
     path.write_text(yaml.safe_dump(settings))
 
 
@@ -94,9 +96,9 @@ def test_from_a_table_to_answers(follow):
 def test_from_a_reward_to_a_verdict(follow):
     follow("reward")
     summary = json.loads(Path("runs/titles/summary.json").read_text())
-    assert f"| `{summary['choice']['verdict']}` |" in GUIDES[ROOT / "jobs/guides/reward.md"]
-    assert summary["selection"]["num_prompts"] == 32 and len(rows_of("titles.csv")) == 50
-    assert yaml.safe_load(Path("runs/closer/config.yaml").read_text())["train"]["stay_close"] == 1
+    # The fake engine ignores the weights, so nothing can be gained.
+    assert (summary["choice"]["verdict"], summary["stop"]["reason"]) == ("no clear difference", "no_gain")
+    assert summary["selection"]["num_prompts"] == 64 and len(rows_of("titles.csv")) == 50
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ sample:
   temperature: 0.7
   top_k: 40
   max_tokens: 48
-  engine: {kind: vllm, dtype: bfloat16, max_model_len: 2048}
+  engine: {kind: vllm, max_model_len: 2048}
 
 rewards:
   proxy: {kind: rule, function: "rayflow.rewards.sentiment:compound", missing_eos_penalty: 1}

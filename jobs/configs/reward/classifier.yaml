@@ -17,7 +17,6 @@ train:
   num_epochs: 4
   batch_size: 4                             # rows per optimizer step, over all workers
   learning_rate: 2.0e-5
-  precision: bfloat16                       # with float32 master weights
   zero_stage: 1
 
 # Workers and their resources. On a cluster, set address, num_workers and num_gpus.

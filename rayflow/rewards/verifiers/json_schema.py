@@ -59,7 +59,7 @@ class JsonSchemaVerifier(Verifier[str]):
         self.columns = declared_columns(options.column, SCHEMA_COLUMNS) if options.schema is None else ()
         self._checked = ""
         self._library = LimitedCheck(
-            "rayflow.core.json_validation:check",
+            "rayflow.engines.json_validation:check",
             package="jsonschema",
             kind="json_schema",
             cpu_seconds=options.cpu_seconds,
