@@ -26,7 +26,7 @@ GIB = {
     "HuggingFaceTB/SmolLM2-135M-Instruct": 0.25,
     "cross-encoder/ms-marco-MiniLM-L6-v2": 0.09,
 }
-MACHINES = {"8b-lora": (22, 20), "8b-rso": (79, 47), "smoke": (22, 4)}
+MACHINES = {"8b-lora": (22, 20), "8b-node": (79, 47), "8b-rso": (79, 47), "smoke": (22, 4)}
 """GiB of one GPU, and of a training on it by the plan."""
 
 

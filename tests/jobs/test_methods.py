@@ -40,6 +40,8 @@ class Method:
     given: bool = False
     scored: bool | None = None
     """None: where responses are sampled."""
+    trained: float = 1.0
+    """The fraction of the prompts."""
 
 
 def above(rewards: list[float], plan: Plan) -> int:
@@ -77,7 +79,7 @@ EXPECTED = {
     "ipo": Method(K, K // 2, "ipo", reference=True),
     "lipo": Method(K, 0, "lipo_lambda", reference=True),
     "margin": Method(K, ALL_PAIRS, "margin_weighted", reference=True),
-    "margin-dpo-nll": Method(N, 1, "margin_dpo_nll", reference=True),
+    "margin-dpo-nll": Method(N, 1, "margin_dpo_nll", reference=True, trained=0.5),
     "min-of-m": Method(N, 1, "sigmoid_norm", reference=True),
     "nca": Method(K, 0, "nca", reference=True),
     "qrpo": Method(K, 0, "qrpo", reference=True),
@@ -168,7 +170,7 @@ def check(plan: Plan, method: Method) -> int:
         assert len(row["accepted"]) == wanted(method.accepted, row)
     for row in paired:
         assert len(row["pairs"]) == wanted(method.pairs, row)
-    return sum(method.pairs == 0 or bool(row["pairs"]) for row in paired)
+    return math.ceil(method.trained * sum(method.pairs == 0 or bool(row["pairs"]) for row in paired))
 
 
 def test_every_method_has_its_row() -> None:

@@ -37,7 +37,8 @@ CONFIGS = sorted(
     path for path in (ROOT / "jobs" / "configs").rglob("*.yaml") if schema_of(path) is not StudyConfig
 )
 MADE_BEFORE = {
-    "configs/tool-calls": ("model={calling_model}",),
+    # The tiny tokenizer takes three times the real one's tokens, so the prompts exceed the context.
+    "configs/tool-calls": ("model={calling_model}", "max_failed_fraction=1"),
     "methods/delta": ("sample.model={model}", "sample.weaker_model={model}"),
     "evaluate/quickstart": ("policy={model}", "side_by_side.judge.model={model}"),
     "study/evaluation": ("policy={model}", "rewards.proxy.model={classifier}"),

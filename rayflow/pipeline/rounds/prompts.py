@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import islice
 
 from rayflow.config import RunConfig
-from rayflow.core.rows import Prompt
+from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import ConfigError
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plans.benchmarks import training_source
@@ -33,7 +33,10 @@ def planned_validation(config: RunConfig) -> Validation:
     keys = split_keys(train)
     positions = sorted((position_of(keys.key(row)) for row in rows), reverse=True)
     if not positions:
-        raise no_prompts(train, 0, "")
+        failures = list(islice(read(first_rows, Prompt), _SPLIT_ROWS))
+        raise no_prompts(
+            train, len(failures), next((each.detail for each in failures if isinstance(each, Failure)), "")
+        )
     per_round = config.rounds.prompts_per_round or len(positions)
     size = max(_MIN_PROMPTS, per_round // 2)
     if config.evaluate.validation is not None:
