@@ -271,13 +271,13 @@ def build_scorer(job: TrainJob) -> ResponseScorer | RewardScorer:
     disable_cudnn_attention()
     scorer: ResponseScorer | RewardScorer
     if job.objective == "reward" and is_encoder(read_config(job.model_path)):
-        scorer = EncoderScorer(load_encoder(job.model_path, options.precision, job.seed))
+        scorer = EncoderScorer(load_encoder(job.model_path, job.precision, job.seed))
     elif job.objective == "reward":
-        scorer = RewardScorer(load_reward_model(job.model_path, options.precision, job.seed))
+        scorer = RewardScorer(load_reward_model(job.model_path, job.precision, job.seed))
     elif job.objective == "ranker" and ranker_form(read_config(job.model_path)) != "causal":
         with torch.random.fork_rng(devices=[]):
             torch.default_generator.manual_seed(derive(job.seed, "reward head"))
-            scorer = RankerScorer(load_new_ranker(job.model_path, options.precision))
+            scorer = RankerScorer(load_new_ranker(job.model_path, job.precision))
     else:
         scorer = ResponseScorer(_policy(job))
     if job.objective == "ranker":

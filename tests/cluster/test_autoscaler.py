@@ -18,8 +18,9 @@ import rayflow
 from rayflow.pipeline.runners.ray import environment
 import ray.train.torch
 
-config = ray.train.torch.TorchConfig
-ray.train.torch.TorchConfig = lambda **settings: config(**settings | {"backend": "gloo"})
+from rayflow.pipeline.runners.ray import torch_backend
+config = torch_backend.LoopbackTorchConfig
+torch_backend.LoopbackTorchConfig = lambda **settings: config(**settings | {"backend": "gloo"})
 address = ray.init(log_to_driver=False).address_info["gcs_address"]
 rayflow.run("run.yaml")
 deadline = time.monotonic() + 120

@@ -50,7 +50,7 @@ def data_in(path: Place, files: Iterable[PurePath], split: str | None) -> list[P
         )
     files = list(files)
     if inside := next((name for name in files if "_delta_log" in name.parts), None):
-        table = path.joinpath(*inside.parts[: inside.parts.index("_delta_log")])
+        table = path / "/".join(inside.parts[: inside.parts.index("_delta_log")])
         raise DataError(
             f"'{path}' contains the Delta table '{table}', whose files also hold deleted rows. Name that table in "
             "path, or several tables in a mix."

@@ -71,14 +71,15 @@ class DeepSpeedBackend:
         toolchain for minutes at the first use.
         """
         deepspeed = import_deepspeed()
-        options = job.options.model_copy(update={"precision": self._precision(job.precision)})
+        self.precision = self._precision(job.precision)
+        options = job.options.model_copy(update={"precision": self.precision})
         scorer = build_scorer(replace(job, options=options))
         if options.optimizer == "adafactor" and self.rank == 0:
             warnings.warn(
                 "Adafactor on ZeRO's flattened partitions is not the paper's Adafactor.", stacklevel=2
             )
         self.config = scorer.model.config
-        self.stage, self.precision = options.zero_stage, options.precision
+        self.stage = options.zero_stage
         self._optimizer_name, self._is_adapted = options.optimizer, is_adapted(scorer.model)
         self._converted, self._meeting = job.converted_dir, job.meeting_dir
         config = engine_config(options)

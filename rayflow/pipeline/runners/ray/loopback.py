@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,9 +13,10 @@ from ray._private import ray_constants
 from rayflow.runtime.processes import environment
 
 _INTERFACE = "lo" if sys.platform == "linux" else "lo0"
+_CLUSTER = "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"
+"""Despite its name, it applies on Linux too: 0 makes the loopback address the node's."""
 _VARIABLES = {
-    # Despite its name, it applies on Linux too: 0 makes the loopback address the node's.
-    "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
+    _CLUSTER: "0",
     "VLLM_HOST_IP": "127.0.0.1",
     "GLOO_SOCKET_IFNAME": _INTERFACE,
     "NCCL_SOCKET_IFNAME": _INTERFACE,
@@ -26,9 +28,19 @@ def on_loopback() -> Iterator[None]:
     """Around `ray.init`, whose processes inherit the variables. The user's own values win."""
     variables = {name: os.environ.get(name, value) for name, value in _VARIABLES.items()}
     before = ray_constants.ENABLE_RAY_CLUSTER  # read when Ray was imported
-    ray_constants.ENABLE_RAY_CLUSTER = before and "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER" in os.environ
+    ray_constants.ENABLE_RAY_CLUSTER = before and _CLUSTER in os.environ
     try:
         with environment(variables):
             yield
     finally:
         ray_constants.ENABLE_RAY_CLUSTER = before
+
+
+def is_on_loopback() -> bool:
+    """In a worker: whether its Ray was started so."""
+    return os.environ.get(_CLUSTER) == "0"
+
+
+def listening_socket(host: str, port: int = 0) -> socket.socket:
+    """On this address alone."""
+    return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)

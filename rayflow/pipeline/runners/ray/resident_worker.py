@@ -26,6 +26,7 @@ import ray
 from rayflow.pipeline.runners.bundles import run_bundle
 from rayflow.pipeline.runners.ray.checkpoints import PREFIX, ResidentStore
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, heartbeats
+from rayflow.pipeline.runners.ray.loopback import listening_socket
 from rayflow.pipeline.runners.ray.monitor import record
 from rayflow.pipeline.runners.ray.stream import leave_cores_to_others, leaves_cores_to_others, log_to
 from rayflow.pipeline.runners.resident import Residents, role_of
@@ -155,9 +156,7 @@ class ResidentWorker:
         host = ray.util.get_node_ip_address()
         if self._store is None:
             # By itself, the store would listen on every interface.
-            server = socket.create_server(
-                (host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET
-            )
+            server = listening_socket(host)
             address = host, server.getsockname()[1]
             self._store = TCPStore(
                 *address,

@@ -186,7 +186,9 @@ def _workers_with_room(job: TrainJob, compute: TrainCompute, at_least: int) -> i
 
 def _fit_once(job: TrainJob, compute: TrainCompute, num_workers: int, name: str, storage_path: str) -> None:
     import ray.train
-    from ray.train.torch import TorchConfig, TorchTrainer
+    from ray.train.torch import TorchTrainer
+
+    from rayflow.pipeline.runners.ray.torch_backend import LoopbackTorchConfig
 
     checkpoints = as_place(storage_path) / name
     if isinstance(checkpoints, Bucket):  # Ray Train asks for a folder all the same, and leaves a mark in it
@@ -197,7 +199,9 @@ def _fit_once(job: TrainJob, compute: TrainCompute, num_workers: int, name: str,
     trainer = TorchTrainer(
         _worker,
         train_loop_config={"job": job, "checkpoints": checkpoints, "missing": missing, "folder": os.getcwd()},
-        torch_config=TorchConfig(backend="nccl" if compute.use_gpu else "gloo", timeout_s=compute.timeout_s),
+        torch_config=LoopbackTorchConfig(
+            backend="nccl" if compute.use_gpu else "gloo", timeout_s=compute.timeout_s
+        ),
         scaling_config=ray.train.ScalingConfig(
             num_workers=num_workers,
             use_gpu=compute.use_gpu,
