@@ -95,6 +95,8 @@ LOADED_LATE = (
             "lost_nodes",
             "resident_pool",
             "resident_worker",
+            "loopback",
+            "torch_backend",
         )
     ),
     "rayflow.models.attention.",

@@ -78,7 +78,8 @@ class TransformersEngine:
         HARDWARE = frozenset({"device", "max_batch_rows"})
 
         kind: str = "transformers"
-        dtype: Annotated[Literal["float32", "bfloat16", "float16"] | None, Earlier(null="bfloat16")] = None
+        # In the order of `merge --dtype`: typing caches equal unions, so the first one to be imported decides.
+        dtype: Annotated[Literal["bfloat16", "float16", "float32"] | None, Earlier(null="bfloat16")] = None
         device: str = "auto"
         max_model_len: int | None = None
         max_batch_rows: int = Field(default=128, gt=0)

@@ -323,7 +323,7 @@ def keep_soft_caps(model: Any) -> None:
         model.set_attn_implementation("eager")
 
 
-Precision = Literal["bfloat16", "float32", "4bit"]
+Precision = Literal["float32", "bfloat16", "4bit"]
 """Of the weights, and of what is computed with them; weights of 4 bits compute in bfloat16, and are not trained."""
 
 
