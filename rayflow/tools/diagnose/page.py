@@ -424,9 +424,8 @@ def print_diagnosis(found: Diagnosis, console: Console, run: str = "RUN") -> Non
     )
     if enough := candidates(found):
         console.print(f"\n{enough}")
-    console.print(
-        f"\nTo select with it: {command(found, run)}", soft_wrap=True, markup=False, highlight=False
-    )
+    purpose = "To select with it" if found.own_kind else "This run uses no beta. To try rejection sampling"
+    console.print(f"\n{purpose}: {command(found, run)}", soft_wrap=True, markup=False, highlight=False)
 
 
 def beta_table(found: Diagnosis) -> Table:

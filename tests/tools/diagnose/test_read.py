@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import re
+import shlex
+
 import numpy as np
 import pytest
+from typer.testing import CliRunner
 
+from rayflow.cli.app import app
 from rayflow.config import RunConfig
 from rayflow.core.rows import Scores
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages import beta
 from rayflow.pipeline.stages.beta import reward_batches
 from rayflow.tools.diagnose import estimate
@@ -106,6 +112,18 @@ def test_another_selection_is_diagnosed_with_an_eighth_of_the_candidates(setting
     found = diagnose_run(plan, [], None, None)
     assert found.num_accepted == 2 and found.own_beta is None
     assert diagnose_run(plan, [], 5, None).num_accepted == 5
+
+
+def test_the_advised_command_makes_pairs_from_a_run_with_few_candidates(settings: dict) -> None:
+    settings["sample"]["num_candidates"] = 8
+    plan, _ = run_data(RunConfig.model_validate(settings | {"select": "all", "pair": "best_worst"}))
+    printed = CliRunner().invoke(app, ["diagnose", str(plan.config.root)]).output
+    (advice,) = re.findall(r"To try rejection sampling: rayflow (.+)", printed)
+    done = CliRunner().invoke(app, [*shlex.split(advice), "--name", "advised"])
+    assert done.exit_code == 0, done.output
+    advised = open_plan(plan.config.root.parent / "advised")
+    assert advised.config.select.num_accepted == 2
+    assert advised.artifacts["pair"].manifest().num_rows == NUM_PROMPTS
 
 
 def test_scores_that_are_missing_are_named(config: RunConfig, settings: dict) -> None:
