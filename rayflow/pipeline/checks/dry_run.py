@@ -96,8 +96,8 @@ def say_unchecked(plan: Plan, console: Console) -> None:
     """What a dry run ends with: what it could not look at, and that it has started nothing."""
     for model in unseen_models(plan):
         told = (
-            f"The Hub is unreachable: {model} was not checked, and its memory and hours were not estimated. "
-            "A local copy of the model works without the Hub."
+            f"{model} is not a local directory, and the Hub is unreachable. The model was not checked, and its "
+            "memory and hours were not estimated. A local copy works without the Hub."
         )
         console.print(told, soft_wrap=True, markup=False)
     address = plan.config.compute.address
