@@ -146,7 +146,7 @@ def diagnose_run(
         plan: the run.
         betas: values to show; empty for a grid that fits the rewards.
         num_accepted: responses per prompt; None for the run's own, or an eighth of the candidates, and at least
-            two for a loss over pairs.
+            two of three or more for a loss over pairs.
         kl_budget: nats; None for the default.
         task: only the prompts of this task; None for all.
 
@@ -159,8 +159,10 @@ def diagnose_run(
     num_prompts = sum(len(_places(scored, index, task, size)) for index in range(scored.num_shards))
     config = plan.config
     ids, sample = draw_sample([sampled, scored], num_prompts, config.seed, task=task, size=size)
-    fewest = 2 if plan.method is not None and plan.method.unit == "pairs" else 1
-    own = selection_needs(config.select).num_accepted or max(fewest, sample.rewards.shape[1] // 8)
+    num_candidates = sample.rewards.shape[1]
+    # A pair needs two accepted responses, but accepting two of two leaves no beta to diagnose.
+    fewest = 2 if plan.method is not None and plan.method.unit == "pairs" and num_candidates > 2 else 1
+    own = selection_needs(config.select).num_accepted or max(fewest, num_candidates // 8)
     tempered = isinstance(config.select, TEMPERED)
     settings = Settings(
         num_accepted=num_accepted or own,

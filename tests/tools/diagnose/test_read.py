@@ -126,6 +126,13 @@ def test_the_advised_command_makes_pairs_from_a_run_with_few_candidates(settings
     assert advised.artifacts["pair"].manifest().num_rows == NUM_PROMPTS
 
 
+@pytest.mark.parametrize(("num_candidates", "num_accepted"), [(2, 1), (3, 2)])
+def test_the_default_never_accepts_all_candidates(settings: dict, num_candidates, num_accepted) -> None:
+    settings["sample"]["num_candidates"] = num_candidates
+    plan, _ = run_data(RunConfig.model_validate(settings | {"select": "all", "pair": "best_worst"}))
+    assert diagnose_run(plan, [], None, None).num_accepted == num_accepted
+
+
 def test_scores_that_are_missing_are_named(config: RunConfig, settings: dict) -> None:
     plan = data_plan(config)
     with pytest.raises(ArtifactError, match=r"02-sample is not finished; run it first"):
