@@ -43,6 +43,7 @@ SMALL_TICKETS = (
 """For the configuration that `init` writes."""
 KILLED_GENERATION = ("--set=name=killed-generation", "--set=output=resumed.csv")
 KILLED_ROUNDS = ("run", "evaluated-rounds.yaml", "--set=name=killed-evaluated-rounds")
+KILLED_AUTO = ("run", "auto-rounds.yaml", "--set=name=killed-auto-rounds")
 ERASED = "12 Elm Street"
 """In one row of the first day's answers."""
 LABELLING = (
@@ -68,8 +69,8 @@ class User:
             "HF_HUB_OFFLINE": "1",
         }
 
-    def calls(self, *arguments: str, killed_at: str = "") -> None:
-        """One command, which must end well, or be killed at a moment (see `scenario/parts.py`)."""
+    def calls(self, *arguments: str, killed_at: str = "", code: int = 0) -> None:
+        """One command, which must end with `code`, or be killed at a moment (see `scenario/parts.py`)."""
         print("rayflow", *arguments, flush=True)
         done = subprocess.run(
             [sys.executable, "-m", "rayflow", *arguments],
@@ -79,7 +80,7 @@ class User:
             text=True,
             check=False,
         )
-        if done.returncode != (-signal.SIGKILL if killed_at else 0):
+        if done.returncode != (-signal.SIGKILL if killed_at else code):
             raise SystemExit(f"It ended with {done.returncode}:\n{done.stdout}\n{done.stderr}")
 
 
@@ -117,6 +118,10 @@ def write_data(folder: Path) -> None:
         answers = [f"the {kind} {number}.{i},{kind}\n" for i in range(2) for kind in ("film", "play")]
         answers += [f"a film at {ERASED},film\n"] if number == 0 else []
         (folder / f"answers-{day}.csv").write_text("Subject,Category\n" + "".join(answers))
+    # The raters prefer what the reward has learned to reject.
+    for day, numbers in zip(DAYS[1:], (range(80), range(80, 90)), strict=True):
+        feedback = ({"prompt": f"film {i}:", "chosen": " so dull", "rejected": " a joy"} for i in numbers)
+        _write_lines(folder / f"feedback-{day}.jsonl", feedback)
     _write_lines(folder / "stories.jsonl", ({"prompt": f"story {i}"} for i in range(20)))
     tickets = (f"the {kind} {i},{kind}\n" for i in range(20) for kind in ("film", "play"))
     (folder / "tickets.csv").write_text("Subject,Category\n" + "".join(tickets))
@@ -253,6 +258,24 @@ def store_since_d17f23c1(user: User) -> None:
     user.calls("generate", "labeller", *LABELLING, "--output=labelled.jsonl")
 
 
+def store_since_11a1fc11(user: User) -> None:
+    """What the sixth release could not store."""
+    user.calls("run", "auto-rounds.yaml")
+    user.calls(*KILLED_AUTO, killed_at="round-3:3")
+    user.calls("train-reward", "reward.yaml", "--set=name=rated-reward", "--set=train.learning_rate=2.0e-2")
+    for day in DAYS[:2]:
+        user.calls("refresh", "held-back.yaml", "--date", day, code=3)
+    rated = ("--set=name=rated-worse", "--set=rounds.num=1", "--set=prompts.evaluation.path=stories.jsonl")
+    user.calls("run", "evaluated-rounds.yaml", *rated)
+    user.calls("human", "export", "runs/rated-worse", "--output", "objections")
+    answers = ["task_id,rater,quality_a,quality_b,best"]
+    for name, task in json.loads((user.folder / "objections" / "key.json").read_text())["tasks"].items():
+        is_baseline_first = task["order"][0] == 0
+        answers.append(f"{name},x,4,2,a" if is_baseline_first else f"{name},x,2,4,b")
+    (user.folder / "objections" / "answers.csv").write_text("\n".join(answers))
+    user.calls("human", "import", "objections")
+
+
 def pack(folder: Path, archive: Path) -> None:
     """The folder in one file, without what the tests do not read."""
 
@@ -281,6 +304,7 @@ def main(checkout: str) -> None:
         store_since_1720bd38(user)
         store_since_b396a0cf(user)
         store_since_d17f23c1(user)
+        store_since_11a1fc11(user)
         pack(folder, HERE / f"{name}.tar.xz")
     told = subprocess.run(
         [sys.executable, HERE / "describe.py"],

@@ -1,7 +1,7 @@
 """A user's own reward and tracker. The run kills itself with SIGKILL at a moment that STORED_KILL names.
 
 "sampled:2" is the second shard of samples, before it is committed; "reward:20" the twentieth reward; "step:5" the fifth
-optimizer step; "logged:7" the seventh step of all rounds.
+optimizer step; "logged:7" the seventh step of all rounds; "round-3:3" the third step of round 3.
 """
 
 import os
@@ -50,10 +50,12 @@ class Killer:
         pass
 
     def start(self, run, known):
+        self.name = run.name.rpartition("/")[2]
         return run.name
 
     def log(self, step, metrics):
         die_at("step", step)
+        die_at(self.name, step)
         count("logged")
 
     def finish(self, summary, files):
