@@ -18,33 +18,15 @@ For example::
 `rayflow.RayflowError`; its subclasses are in `rayflow.errors`.
 """
 
-__version__ = "0.7.0"
-
-import sys as _sys
-from importlib import import_module as _import_module
-from types import ModuleType as _ModuleType
-from typing import TYPE_CHECKING
+__version__ = "0.8.0"
 
 from rayflow.api import Run, evaluate, open, rejection_sample, run, score, train_reward
 from rayflow.errors import RayflowError
 from rayflow.generation.api import generate
+
+# The function hides the package of its name, whose modules are imported as `from rayflow.refresh.history import ...`.
+from rayflow.refresh.api import refresh
 from rayflow.submission import SubmittedJob, submit
-
-if TYPE_CHECKING:
-    from rayflow.refresh.api import refresh
-else:
-    from rayflow.refresh.api import refresh as _refresh
-
-    class _CallablePackage(_ModuleType):
-        """`rayflow.refresh` is a function and a package: stored tables name a module inside it."""
-
-        __call__ = staticmethod(_refresh)
-
-        def __reduce__(self):  # cloudpickle knows only plain modules, and a Ray task may refer to this one
-            return _import_module, (self.__name__,)
-
-    refresh = _sys.modules["rayflow.refresh"]
-    refresh.__class__, refresh.__doc__, refresh.__wrapped__ = _CallablePackage, _refresh.__doc__, _refresh
 
 __all__ = [
     "RayflowError",

@@ -57,8 +57,8 @@ def run(
         quiet: print nothing; else progress goes to standard output, in a notebook below the cell.
 
     Returns:
-        The run. Of a fixed number of rounds it is the best round. With `auto` it is the whole job, which stands for
-        its best round.
+        The run. Of a fixed number of rounds it is the best round. With `auto`, or if no round is better than the
+        starting model, it is the whole job, which stands for its result.
 
     Raises:
         ConfigError: the configuration cannot be used; the message names every key.
@@ -68,13 +68,14 @@ def run(
     """
     from rayflow import job
     from rayflow.config import RunConfig
-    from rayflow.pipeline.rounds.history import result_run
+    from rayflow.pipeline.result import keeps_start, result_run
 
     with _working(quiet) as console:
         settings = _settings(config, overrides, RunConfig)
         job.run(settings, console, force, dry_run, only, until, retry_failed)
         # Programs with a fixed number of rounds look for the stages in `Run.folder`.
-        return Run(settings.root if settings.rounds.num == "auto" else result_run(settings.root))
+        is_whole = settings.rounds.num == "auto" or keeps_start(settings.root)
+        return Run(settings.root if is_whole else result_run(settings.root))
 
 
 def evaluate(
@@ -154,7 +155,7 @@ def open(folder: str | os.PathLike[str] | Place) -> Run:
 
     Args:
         folder: the run directory, such as "runs/quickstart", or one round's, such as "runs/NAME/round-2".
-            Rounds stand for their best round. A nightly table stands for the run that trained its model in service.
+            Rounds stand for their result. A nightly table stands for the run that trained its model in service.
 
     Raises:
         ArtifactError: not a run directory.
@@ -183,13 +184,20 @@ class Run:
     def model(self) -> Path:
         """The trained model's directory, for `from_pretrained` and vLLM. For a bucket, a local copy.
 
+        For a job of rounds in which no round is better, it is the starting model's.
+
         Raises:
             ArtifactError: it is not trained yet.
         """
         from rayflow.errors import ArtifactError
+        from rayflow.models.resolve import fetched
+        from rayflow.pipeline.plans.evaluation import result_model
         from rayflow.pipeline.plans.stored import open_any
+        from rayflow.pipeline.result import keeps_start
         from rayflow.pipeline.rounds.weights import stored_model
 
+        if keeps_start(self.folder):
+            return Path(fetched(result_model(self.folder)))
         if (trained := open_any(self.folder).artifacts.get("train")) is None:
             raise ArtifactError(f"The job in {self.folder} trains no model.")
         return local(stored_model(trained))

@@ -6,7 +6,6 @@ a policy go the same way, with plans of their own (`run_other`).
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -17,6 +16,7 @@ from rayflow.config import JobConfig, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.config.generate import GenerateConfig
 from rayflow.config.job_kinds import kind_of
+from rayflow.config.load import read_settings
 from rayflow.config.reward import RewardConfig
 from rayflow.core.formatting import verbatim
 from rayflow.endpoints.options import endpoints_in
@@ -34,6 +34,7 @@ from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
 from rayflow.pipeline.checks.settings import loss_advice, unread_settings
 from rayflow.pipeline.checks.spend import print_spent
 from rayflow.pipeline.execute import Pipeline, make_runner
+from rayflow.pipeline.held_out_reading import is_of_table, with_policy_reading, with_training_reading
 from rayflow.pipeline.placement import check_this_machine
 from rayflow.pipeline.plan import Plan, committed_stage, stages_of_parts
 from rayflow.pipeline.plans.reward import stages_with_new_data
@@ -41,17 +42,21 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_any, open_plan
 from rayflow.pipeline.progress.listing import DemoRoundListing, PartListing, RoundListing, StageListing
 from rayflow.pipeline.residency import MakeRunner, held_gpus, runners
+from rayflow.pipeline.result import (
+    result_run,
+    say_source,
+)
 from rayflow.pipeline.retry.stages import rows_to_retry, say_retry
 from rayflow.pipeline.reuse import reselected
 from rayflow.pipeline.rounds.configs import checked_rounds
 from rayflow.pipeline.rounds.estimate import validation_lines, whole_job_lines
-from rayflow.pipeline.rounds.history import read_history, result_run, say_result
+from rayflow.pipeline.rounds.history import read_history
 from rayflow.pipeline.rounds.job_dir import JobDir
-from rayflow.pipeline.run_dir import is_worse, keep_defaults
+from rayflow.pipeline.run_dir import begun_configs, keep_defaults
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.tracking import Tracking
 from rayflow.pipeline.user_code.changes import check_code
-from rayflow.report.model_card import serve_command, trained_model
+from rayflow.report.next_steps import next_steps
 from rayflow.report.page import PAGE, SUMMARY
 from rayflow.report.rounds import write_rounds_report
 from rayflow.rounds import RoundLoop
@@ -110,6 +115,8 @@ def _run(
         ask_cluster(config.compute)
     advice = loss_advice(config)  # before keep_defaults, which may write every setting out
     config = keep_defaults(config, console)
+    if not is_of_table(config):
+        config = with_training_reading(config, next(map(read_settings, begun_configs(config.root)), None))
     for told in (*unread_settings(config), *cut_thoughts(config), *advice):
         console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
     if config.rounds.num != 1:
@@ -189,7 +196,10 @@ def run_other(
     with announced_job(config, console, dry_run) as announcement:
         if not dry_run:
             ask_cluster(config.compute)
-        plan = kind_of(config).plan(keep_defaults(config, console))
+        config = keep_defaults(config, console)
+        plan = kind_of(config).plan(
+            with_policy_reading(config) if isinstance(config, EvaluateConfig) else config
+        )
         if isinstance(config, RewardConfig) and (renewed := stages_with_new_data(plan)):
             console.print(
                 "The data has changed, so the reward model is trained again. Held-out prompts stay held out."
@@ -309,14 +319,8 @@ def _say_model(plan: Plan, root: Place, console: Console, is_gated: bool = False
     """Where a run's model is, and the commands that use it. `root` is the directory that the user has named."""
     if isinstance(plan.config, RewardConfig) and (trained := committed_stage(root, "train")):
         console.print(f"[bold]Model:[/] {verbatim(trained.folder / 'model')}", soft_wrap=True)
-    if not isinstance(plan.config, RunConfig) or (model := trained_model(plan)) is None:
-        return
-    console.print(f"[bold]Model:[/] {verbatim(model)}", soft_wrap=True)
-    if not is_gated and not is_worse(plan.config.root):
-        if command := serve_command(model, plan.config.policy_engine):
-            console.print(f"[bold]Serve it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
-        command = f"rayflow generate {shlex.quote(str(root))} --data new.csv --output answers.csv"
-        console.print(f"[bold]Apply it:[/] {verbatim(command)}", soft_wrap=True, highlight=False)
+    for label, text in next_steps(plan, root, is_gated) if isinstance(plan.config, RunConfig) else ():
+        console.print(f"[bold]{label}:[/] {verbatim(text)}", soft_wrap=True, highlight=False)
 
 
 def reselect(folder: Place, overrides: list[str], name: str | None, console: Console) -> Place:
@@ -330,7 +334,7 @@ def reselect(folder: Place, overrides: list[str], name: str | None, console: Con
         ConfigError: a setting does not fit, would change the sampling or the scores, or asks for new ones.
     """
     plan = reselected(open_plan(folder), overrides, name, console)
-    say_result(folder, console)
+    say_source(folder, console)
     _say_name(plan.config, console)
     selecting = stages_of_parts(plan, until="select") or []
     first = tuple(step for step in plan.steps if any(stage.name in selecting for stage in step))

@@ -23,9 +23,10 @@ from rayflow.pipeline.plan import Plan, stages_of_parts
 from rayflow.pipeline.progress.listing import RoundListing
 from rayflow.pipeline.progress.monitor import stopwatch
 from rayflow.pipeline.residency import MakeRunner
+from rayflow.pipeline.result import result_note
 from rayflow.pipeline.rounds.budget import TimeBudget, verdict_factor
 from rayflow.pipeline.rounds.decisions import why_stop
-from rayflow.pipeline.rounds.history import SECONDS, Result, Stop, result_note
+from rayflow.pipeline.rounds.history import SECONDS, Result, Stop
 from rayflow.pipeline.rounds.job_dir import JobDir
 from rayflow.pipeline.rounds.measuring import measure
 from rayflow.pipeline.rounds.new_reward import score_again, set_aside_scores
@@ -131,7 +132,7 @@ class RoundLoop:
                 if not (is_lost := has_lost_model(plan.config.root)):
                     self._report(round_)
                 earlier = replace(history, rounds=history.rounds[: number - 1])
-                result, history.start = measure(plan, earlier, job.plan)
+                result, history.start = measure(plan, history.rounds[number - 1], earlier, job.plan)
                 result = replace(
                     result,
                     is_best=result.is_best and not is_lost,
@@ -186,7 +187,8 @@ class RoundLoop:
         self._report(round_)
         if plan.left():
             return None
-        result, job.history.start = measure(plan, job.history, job.plan)
+        history = job.history
+        result, history.start = measure(plan, history.rounds[len(history.results)], history, job.plan)
         return result
 
     def _without_model(self, round_: _Round, error: StageError) -> Result:

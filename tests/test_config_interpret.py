@@ -10,9 +10,10 @@ from rich.console import Console
 
 from rayflow.cluster.package import pack
 from rayflow.config import RunConfig, load_config, override
-from rayflow.config.interpret import former_readings, interpret
+from rayflow.config.interpret import interpret
 from rayflow.config.load import as_overrides, load_options, overridden, plain, read_settings
 from rayflow.errors import ConfigError
+from rayflow.migrate.defaults import kept_settings
 from rayflow.pipeline.plans.evaluation import evaluation_config
 from rayflow.pipeline.run_dir import keep_defaults, store_config, stored_config
 from tests.test_config import MINIMAL, file  # noqa: F401
@@ -132,8 +133,8 @@ def test_a_stored_run_keeps_what_an_earlier_version_read(file: Path, tmp_path: P
     settings = [r"sample.stop=\n", "sample.engine.extra.x=1e-5", "chat.template_kwargs.a='false'"]
     today = load_config(file, settings)
     assert today != earlier and keep_defaults(today, Console(quiet=True)) == earlier
-    changed = load_config(file, ["sample.stop=END"]).model_dump(mode="json")
-    assert former_readings(changed, read_settings(earlier.root / "config.yaml")) == {}
+    changed = load_config(file, ["sample.stop=END"])
+    assert kept_settings(changed, read_settings(earlier.root / "config.yaml")).settings == {}
 
 
 def test_a_path_goes_through_a_list_and_leaves_an_alias_alone() -> None:

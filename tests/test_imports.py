@@ -19,6 +19,7 @@ PLUG_INS = {"engines", "rewards", "selection", "pairing", "losses", "judges", "s
 LAYERS: tuple[set[str], ...] = (
     {"redaction", "installation"},
     {"errors"},
+    {"migrate.settings"},
     {"core"},
     {"runtime"},
     {"storage"},
@@ -33,6 +34,7 @@ LAYERS: tuple[set[str], ...] = (
     {"training"},
     {"evaluation"},
     {"config"},
+    {"migrate"},
     {"schedule"},
     {"cluster"},
     {"pipeline"},
@@ -138,8 +140,12 @@ MODULES = {
 
 
 def room(name: str) -> str:
-    """The room of a source file: the folder or the file right in the package."""
-    return name.split("/")[0].removesuffix(".py")
+    """The room of a source file: the folder or the file right in the package.
+
+    One file of `migrate` is a room of its own: every block of settings reads its tables.
+    """
+    parts = name.removesuffix(".py").split("/")
+    return "migrate.settings" if parts[:2] == ["migrate", "settings"] else parts[0]
 
 
 def known(path: str) -> set[str]:
@@ -167,7 +173,7 @@ def test_a_room_imports_only_from_below(number):
         for path in SOURCES
         if room(path) in LAYERS[number]
         for name in known(path)
-        if name.split(".")[1] in above
+        if room(name.removeprefix("rayflow.").replace(".", "/")) in above
     ]
     assert wrong == []
 
@@ -246,3 +252,17 @@ def test_what_answers_on_the_command_line_loads_nothing_heavy(rooms):
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout.strip() == ""
+
+
+def test_no_report_decides_and_no_decision_reads_a_report() -> None:
+    deciding = {"rayflow.evaluation.verdict.model_verdict", "rayflow.evaluation.limits.check_limits"}
+    assert {path.split("/")[0] for path in SOURCES if imports_of(path) & deciding} == {"pipeline"}
+    readers = (
+        "pipeline/verdict/",
+        "pipeline/result.py",
+        "pipeline/rounds/decisions.py",
+        "refresh/model/gate.py",
+    )
+    for path in (path for path in SOURCES if path.startswith(readers)):
+        assert "summary.json" not in (ROOT / path).read_text(encoding="utf-8"), path
+        assert not any(name.startswith("rayflow.report") for name in imports_of(path)), path

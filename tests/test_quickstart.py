@@ -224,7 +224,6 @@ def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(t
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "Drift on 16 ordinary prompts" in " ".join(done.stdout.split()) and "\n  After" in done.stdout
-    assert "\nServe it: python -m vllm.entrypoints.openai.api_server " in done.stdout
     assert "Second opinion 'facts', on 8 prompts: Right responses: " in done.stdout
     assert (
         re.findall(r"^round (\d): ", done.stdout, re.MULTILINE) == ["1", "2"] and "eval-" not in done.stdout
@@ -233,6 +232,8 @@ def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(t
     assert actors == ["pool", "pool", "reference", "worker", "worker"]
     assert done.stderr == "", "nobody's messages but ours reach the terminal"
     summary = json.loads((tmp_path / "quickstart/summary.json").read_text(encoding="utf-8"))
+    is_offered = "\nServe it: python -m vllm.entrypoints.openai.api_server " in done.stdout
+    assert is_offered == summary["choice"]["better"] == bool(summary["result_round"])
     assert summary["evaluation"]["num_prompts"] == 8
     assert "IFEval" in done.stdout and summary["benchmarks"]
     assert list(home.glob(f".cache/huggingface/hub/*{DEMONSTRATION}/snapshots/*/model.safetensors"))

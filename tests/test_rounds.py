@@ -187,10 +187,10 @@ def test_a_job_that_only_does_harm_says_so(job, capsys):
     del settings["prompts"]["evaluation"]
     run = rayflow.run(settings)
     said = " ".join(capsys.readouterr().out.split())
-    assert "None of 2 rounds beat the starting model" in said and "Serve it" not in said
+    assert "The result is the starting model. None of 2 rounds beat it" in said and "Serve it" not in said
     assert [each["start"] for each in run.summary["rounds"]] == [0, 0]
     write_tickets("new.jsonl", [1])
-    assert "worse than the starting model" in command(
+    assert "the starting model is the result" in command(
         "generate", run.folder, "--data", "new.jsonl", "--output", "o.jsonl"
     )
 
@@ -223,12 +223,14 @@ def test_a_diverged_round_is_tried_again_at_a_lower_rate(job):
 def test_a_fixed_number_keeps_the_best_and_does_not_continue_harm(job):
     settings = job(0.3, 0.95, 0.5, 0.85)
     del settings["prompts"]["validation"]
+    settings["prompts"]["train"] = write_tickets("train.jsonl", range(100))
+    settings["train"]["batch_size"] = 80
     best = rayflow.run(settings, {"rounds.num": 3}, quiet=True)
     run = rayflow.open(best.folder.parent)
     assert best.folder.name == "round-1" and best.model == run.model
     assert "/round-1/" in str(run.model) and "/round-1/" in config_of(run, 3).model
     assert numbers(run, "*-evaluate") == numbers(run, "*-train/model") == [1, 2, 3]
-    assert "its verdict is optimistic" in run.summary["notes"][0]
+    assert "chosen on the validation prompts" in run.summary["notes"][0]
     rayflow.run(settings, {"rounds.num": 3, "rounds.on_harm": "continue", "name": "schedule"}, quiet=True)
     schedule = rayflow.open(run.folder.with_name("schedule"))
     assert "/round-1/" in str(schedule.model) and "/round-2/" in config_of(schedule, 3).model
@@ -253,7 +255,7 @@ def test_a_pairwise_reward_compares_rounds_too(job):
     assert summary["best_round"] == 1 and summary["rounds"][1]["result"]["harm"]
 
 
-def test_more_prompts_continue_a_finished_job_on_the_same_validation(job, capsys):
+def test_more_prompts_continue_a_finished_job_whose_validation_grows_with_them(job, capsys):
     settings = job(0.2, 0.6, 0.6, 0.9)
     settings["prompts"] = {"train": write_tickets("train.jsonl", range(60)), "evaluation_fraction": 0.3}
     changes = {"rounds.patience": 1, "rounds.prompts_per_round": 20, "evaluate.num_samples": 8}
@@ -268,9 +270,9 @@ def test_more_prompts_continue_a_finished_job_on_the_same_validation(job, capsys
     rayflow.run(settings, changes)
     assert "The training prompts have changed" in capsys.readouterr().out
     assert run.summary["best_round"] == 3 and before.items() <= finished(run).items()
-    assert prompts_of(run, 3, "valid-prompts") == validation and min(prompts_of(run, 3)) >= 60
+    assert set(prompts_of(run, 3, "valid-prompts")) > set(validation) and min(prompts_of(run, 3)) >= 60
     trained = {each for number in numbers(run, "*-prompts") for each in prompts_of(run, number)}
-    assert not trained & {*validation, *prompts_of(run, 3, "eval-prompts")}
+    assert not trained & {*prompts_of(run, 3, "valid-prompts"), *prompts_of(run, 3, "eval-prompts")}
     assert 1 in numbers(run, "*-train/model")  # it was the job's result, and may be served
 
 

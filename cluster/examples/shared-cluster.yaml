@@ -1,7 +1,7 @@
 # Settings for a shared Kubernetes cluster:
 #   rayflow cluster render --gpus 16 --config mine.yaml --set @shared-cluster.yaml --patch patches.yaml
 namespace: ml-team
-image: registry.example.com/rayflow:0.7.0-gpu
+image: registry.example.com/rayflow:0.8.0-gpu
 image_pull_secrets: [registry-login]
 queue: ml-team
 queue_priority_class: nightly

@@ -56,7 +56,7 @@ data:
               type: RuntimeDefault
           containers:
           - name: ray-job-submitter
-            image: registry.example.com/rayflow:0.7.0-gpu
+            image: registry.example.com/rayflow:0.8.0-gpu
             securityContext:
               allowPrivilegeEscalation: false
               capabilities:
@@ -113,7 +113,7 @@ data:
                   type: RuntimeDefault
               containers:
               - name: ray-head
-                image: registry.example.com/rayflow:0.7.0-gpu
+                image: registry.example.com/rayflow:0.8.0-gpu
                 env:
                 - name: HF_HOME
                   value: /shared/huggingface
@@ -185,7 +185,7 @@ data:
                   type: RuntimeDefault
               containers:
               - name: ray-worker
-                image: registry.example.com/rayflow:0.7.0-gpu
+                image: registry.example.com/rayflow:0.8.0-gpu
                 env:
                 - name: HF_HOME
                   value: /shared/huggingface
@@ -264,7 +264,7 @@ data:
                   type: RuntimeDefault
               containers:
               - name: ray-worker
-                image: registry.example.com/rayflow:0.7.0-gpu
+                image: registry.example.com/rayflow:0.8.0-gpu
                 env:
                 - name: HF_HOME
                   value: /shared/huggingface
@@ -343,7 +343,7 @@ data:
                   type: RuntimeDefault
               containers:
               - name: ray-worker
-                image: registry.example.com/rayflow:0.7.0-gpu
+                image: registry.example.com/rayflow:0.8.0-gpu
                 env:
                 - name: HF_HOME
                   value: /shared/huggingface

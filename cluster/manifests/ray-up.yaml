@@ -20,7 +20,7 @@ provider:
 auth:
   ssh_user: ubuntu
 docker:
-  image: registry.example.com/rayflow:0.7.0-gpu
+  image: registry.example.com/rayflow:0.8.0-gpu
   container_name: rayflow
   run_options:
   - --shm-size=16g

@@ -57,7 +57,7 @@ spec:
             type: RuntimeDefault
         containers:
         - name: ray-head
-          image: registry.example.com/rayflow:0.7.0-gpu
+          image: registry.example.com/rayflow:0.8.0-gpu
           env:
           - name: HF_HOME
             value: /shared/huggingface
@@ -129,7 +129,7 @@ spec:
             type: RuntimeDefault
         containers:
         - name: ray-worker
-          image: registry.example.com/rayflow:0.7.0-gpu
+          image: registry.example.com/rayflow:0.8.0-gpu
           env:
           - name: HF_HOME
             value: /shared/huggingface
@@ -208,7 +208,7 @@ spec:
             type: RuntimeDefault
         containers:
         - name: ray-worker
-          image: registry.example.com/rayflow:0.7.0-gpu
+          image: registry.example.com/rayflow:0.8.0-gpu
           env:
           - name: HF_HOME
             value: /shared/huggingface
@@ -287,7 +287,7 @@ spec:
             type: RuntimeDefault
         containers:
         - name: ray-worker
-          image: registry.example.com/rayflow:0.7.0-gpu
+          image: registry.example.com/rayflow:0.8.0-gpu
           env:
           - name: HF_HOME
             value: /shared/huggingface

@@ -46,7 +46,7 @@ spec:
             type: RuntimeDefault
         containers:
         - name: ray-job-submitter
-          image: registry.example.com/rayflow:0.7.0-gpu
+          image: registry.example.com/rayflow:0.8.0-gpu
           securityContext:
             allowPrivilegeEscalation: false
             capabilities:
@@ -103,7 +103,7 @@ spec:
                 type: RuntimeDefault
             containers:
             - name: ray-head
-              image: registry.example.com/rayflow:0.7.0-gpu
+              image: registry.example.com/rayflow:0.8.0-gpu
               env:
               - name: HF_HOME
                 value: /shared/huggingface
@@ -175,7 +175,7 @@ spec:
                 type: RuntimeDefault
             containers:
             - name: ray-worker
-              image: registry.example.com/rayflow:0.7.0-gpu
+              image: registry.example.com/rayflow:0.8.0-gpu
               env:
               - name: HF_HOME
                 value: /shared/huggingface
@@ -254,7 +254,7 @@ spec:
                 type: RuntimeDefault
             containers:
             - name: ray-worker
-              image: registry.example.com/rayflow:0.7.0-gpu
+              image: registry.example.com/rayflow:0.8.0-gpu
               env:
               - name: HF_HOME
                 value: /shared/huggingface
@@ -333,7 +333,7 @@ spec:
                 type: RuntimeDefault
             containers:
             - name: ray-worker
-              image: registry.example.com/rayflow:0.7.0-gpu
+              image: registry.example.com/rayflow:0.8.0-gpu
               env:
               - name: HF_HOME
                 value: /shared/huggingface

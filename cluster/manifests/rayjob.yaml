@@ -43,7 +43,7 @@ spec:
           type: RuntimeDefault
       containers:
       - name: ray-job-submitter
-        image: registry.example.com/rayflow:0.7.0-gpu
+        image: registry.example.com/rayflow:0.8.0-gpu
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:
@@ -100,7 +100,7 @@ spec:
               type: RuntimeDefault
           containers:
           - name: ray-head
-            image: registry.example.com/rayflow:0.7.0-gpu
+            image: registry.example.com/rayflow:0.8.0-gpu
             env:
             - name: HF_HOME
               value: /shared/huggingface
@@ -172,7 +172,7 @@ spec:
               type: RuntimeDefault
           containers:
           - name: ray-worker
-            image: registry.example.com/rayflow:0.7.0-gpu
+            image: registry.example.com/rayflow:0.8.0-gpu
             env:
             - name: HF_HOME
               value: /shared/huggingface
@@ -251,7 +251,7 @@ spec:
               type: RuntimeDefault
           containers:
           - name: ray-worker
-            image: registry.example.com/rayflow:0.7.0-gpu
+            image: registry.example.com/rayflow:0.8.0-gpu
             env:
             - name: HF_HOME
               value: /shared/huggingface
@@ -330,7 +330,7 @@ spec:
               type: RuntimeDefault
           containers:
           - name: ray-worker
-            image: registry.example.com/rayflow:0.7.0-gpu
+            image: registry.example.com/rayflow:0.8.0-gpu
             env:
             - name: HF_HOME
               value: /shared/huggingface

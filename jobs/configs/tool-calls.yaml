@@ -9,7 +9,7 @@ model: ibm-granite/granite-4.0-350m
 
 # One file, split by conversation, so that no held-out prompt continues a conversation that was trained on.
 prompts:
-  train: {path: jobs/prompts/tool-calls.jsonl, hash_range: [0, 0.55], reader_version: 2}
+  train: {path: jobs/prompts/tool-calls.jsonl, hash_range: [0, 0.55], split_rule: exact}
   evaluation: {path: jobs/prompts/tool-calls.jsonl, hash_range: [0.55, 1]}
 
 sample:

@@ -58,6 +58,7 @@ def evaluate(
     from rayflow import job
     from rayflow.config import RunConfig, load_config, schema_of
     from rayflow.pipeline.plans.evaluation import evaluation_config
+    from rayflow.pipeline.result import say_result
 
     with job_command("evaluate", config_or_run, set_, dry_run, as_json):
         if not config_or_run.is_dir() and schema_of(config_or_run) is RunConfig:
@@ -65,6 +66,7 @@ def evaluate(
             job.run(run, console, force_stage or (), dry_run, only="evaluate", retry_failed=retry_failed)
             return
         config = evaluation_config(config_or_run, set_ or [])
+        say_result(config_or_run, console)
         job.run_other(config, console, force=force_stage or [], dry_run=dry_run, retry_failed=retry_failed)
 
 

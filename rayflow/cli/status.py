@@ -64,8 +64,8 @@ def _report(target: str, address: str | None) -> Report:
 
 
 def _of_directory(directory: str) -> Report:
-    from rayflow.pipeline.progress.status_owner import is_table
     from rayflow.pipeline.status import read_status
+    from rayflow.storage.owner import is_table
     from rayflow.storage.paths import as_place
 
     root = as_place(directory).expanduser()

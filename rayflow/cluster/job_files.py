@@ -18,9 +18,8 @@ from rayflow.cluster.plugins import find_plugins
 from rayflow.cluster.sizing import SHARED, WORKDIR
 from rayflow.config import JobConfig, PromptSource
 from rayflow.config.interpret import settings_yaml
-from rayflow.config.load import as_settings
+from rayflow.config.load import as_given, as_settings
 from rayflow.config.refresh import RefreshConfig
-from rayflow.core.compatibility import as_given
 from rayflow.errors import DataError
 from rayflow.sources.files.hub import is_on_hub
 from rayflow.storage.bundled import provided

@@ -32,8 +32,7 @@ from rayflow.cluster.requirements import WHEELS, pack_requirements
 from rayflow.config import JobConfig
 from rayflow.config.generate import GenerateConfig
 from rayflow.config.interpret import settings_yaml
-from rayflow.config.load import as_settings
-from rayflow.core.compatibility import as_given
+from rayflow.config.load import as_given, as_settings
 from rayflow.errors import ConfigError
 from rayflow.storage.paths import as_place, is_url
 

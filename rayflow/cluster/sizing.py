@@ -119,7 +119,7 @@ class ClusterOptions(PlatformOptions):
     head_memory: int = Field(default=32, gt=0)
     # A night's RayJob is called `<name>-refresh-<8 digits>`, and the operator refuses more than 47 characters.
     name: str = Field(default="rayflow", pattern=r"^[a-z]([-a-z0-9]{0,28}[a-z0-9])?$")
-    image: str = "registry.example.com/rayflow:0.7.0-gpu"
+    image: str = "registry.example.com/rayflow:0.8.0-gpu"
     head_image: str | None = None
     kubectl_image: str = "alpine/k8s:1.34.1"
     config: str = "jobs/configs/quickstart.yaml"

@@ -8,7 +8,6 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, BeforeValidator, Field, field_validator, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions, LayoutOptions, MemberOptions, Options
 from rayflow.engines.base import SamplingOptions
 from rayflow.rewards.verifiers.base import VerifierOptions
@@ -198,6 +197,4 @@ def _distinct(benchmarks: tuple[BenchmarkOptions, ...]) -> tuple[BenchmarkOption
     return benchmarks
 
 
-Benchmarks = Annotated[
-    tuple[BenchmarkOptions, ...], BeforeValidator(_as_list), AfterValidator(_distinct), Earlier(absent=[])
-]
+Benchmarks = Annotated[tuple[BenchmarkOptions, ...], BeforeValidator(_as_list), AfterValidator(_distinct)]

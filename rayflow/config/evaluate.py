@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import math
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
 from pydantic import Field, field_validator, model_validator
 
 from rayflow.config.benchmarks import Benchmarks
 from rayflow.config.run import (
-    ChatBlock,
     ComputeOptions,
     JobConfig,
     PoolOptions,
@@ -18,7 +17,6 @@ from rayflow.config.run import (
     check_reward_names,
     check_room,
 )
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import EngineOptions, JudgeOptions, MemberOptions, Options
 from rayflow.engines.base import SamplingOptions
 from rayflow.evaluation.side_by_side import Reading
@@ -210,12 +208,12 @@ class EvaluateConfig(JobConfig):
     prompts: PromptSource | None = None
     benchmarks: Benchmarks = ()
     sample: DrawOptions = DrawOptions()
-    chat: ChatBlock = ChatOptions()
+    chat: ChatOptions = ChatOptions()
     rewards: dict[str, MemberOptions] = {}
     kl: DivergenceOptions | None = None
     side_by_side: SideBySideOptions | None = None
     interval: IntervalOptions = IntervalOptions()
-    limits: Annotated[LimitOptions | None, Earlier(absent=None)] = None
+    limits: LimitOptions | None = None
     max_failed_fraction: float = Field(default=0.05, ge=0, le=1)
     compute: EvaluateComputeOptions = EvaluateComputeOptions()
 

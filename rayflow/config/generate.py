@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Any
 
 from pydantic import Field, field_validator, model_validator
 
-from rayflow.config.run import ChatBlock, ComputeOptions, JobConfig, check_engine, check_room
-from rayflow.core.compatibility import Earlier
+from rayflow.config.run import ComputeOptions, JobConfig, check_engine, check_room
 from rayflow.core.options import EngineOptions, RewardOptions
 from rayflow.engines.base import SamplingOptions, is_endpoint
 from rayflow.evaluation.answer_format import AnswerFormat
@@ -50,10 +49,10 @@ class GenerateConfig(JobConfig):
     output: str
     column: str = Field(default="response", min_length=1)
     sample: DecodingOptions = DecodingOptions()
-    chat: ChatBlock = ChatOptions()
+    chat: ChatOptions = ChatOptions()
     best: bool = False
-    confidence: Annotated[bool, Earlier(absent=False)] = False
-    expect: Annotated[AnswerFormat | None, Earlier(absent=None)] = None
+    confidence: bool = False
+    expect: AnswerFormat | None = None
     reward: RewardOptions = Field(default=None, validate_default=True)
     max_failed_fraction: float = Field(default=1.0, ge=0, le=1)
     compute: ComputeOptions = ComputeOptions(shard_size=_SHARD_SIZE)

@@ -164,39 +164,12 @@ def _unescaped(text: str) -> str:
     return _ESCAPE.sub(lambda found: _CHARACTERS[found[1]], text)
 
 
-def former_readings(today: Mapping[str, Any], stored: Mapping[str, Any], keys: Keys = ()) -> dict[str, Any]:
-    """The settings that a stored job has as uninterpreted text, by dotted path, with the values that keep it going.
-
-    Args:
-        today: the configuration that is to continue the job, as JSON values.
-        stored: the job's own.
-        keys: of the block that both are.
-    """
-    found: dict[str, Any] = {}
-    for key, value in today.items():
-        below, before = (*keys, key), stored.get(key)
-        if isinstance(value, dict) and isinstance(before, dict) and not any("." in name for name in value):
-            found |= former_readings(value, before, below)
-        elif key in stored and (kept := _as_stored(value, before, below)) != value:
-            found[".".join(below)] = kept
-    return found
-
-
-def _as_stored(today: Any, stored: Any, keys: Keys) -> Any:
-    if isinstance(today, dict) and isinstance(stored, dict):
-        return {
-            key: _as_stored(each, stored.get(key), (*keys, *key.split("."))) for key, each in today.items()
-        }
-    if isinstance(today, list) and isinstance(stored, list) and len(today) == len(stored):
-        return [_as_stored(*pair, keys) for pair in zip(today, stored, strict=True)]
-    if not isinstance(stored, str):
-        return today
-    if isinstance(today, bool):
-        is_same = _switch(stored, keys) is today
-    elif isinstance(today, float):
-        is_same = EXPONENT.match(stored) is not None and float(stored) == today
-    elif today is None:
-        is_same = stored == "None"
-    else:
-        is_same = keys[-1] in _WITH_ESCAPES and _unescaped(stored) == today
-    return stored if is_same else today
+def is_read_as(text: str, value: Any, keys: Keys) -> bool:
+    """Whether a text, typed as the setting at `keys`, is read as this other value."""
+    if isinstance(value, bool):
+        return _switch(text, keys) is value
+    if isinstance(value, float):
+        return EXPONENT.match(text) is not None and float(text) == value
+    if value is None:
+        return text == "None"
+    return keys[-1] in _WITH_ESCAPES and _unescaped(text) == value

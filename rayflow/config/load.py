@@ -27,8 +27,10 @@ from rayflow.config.yaml_reader import Unquoted, as_yaml, parse_yaml
 from rayflow.core.options import DEFAULT_KINDS, KEY_ALIASES, STORED, InvalidChoiceError
 from rayflow.core.registry import KIND_ALIASES, stored_kind
 from rayflow.errors import ConfigError
+from rayflow.migrate.settings import has_history, respelled
 from rayflow.redaction import hide
 from rayflow.runtime.secrets import secret_settings, shown
+from rayflow.storage import overlay
 from rayflow.storage.bounded_yaml import MAX_DEPTH, BoundedLoader, YamlLimitError
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bundled import provided
@@ -152,7 +154,7 @@ def load_config(
         path: the YAML file; its key `extends` names another one whose settings it changes.
         overrides: "a.b=value" settings, the value read as YAML; or "@file", all settings of another file.
         schema: the job that it must describe.
-        stored: whether rayflow has written the file, perhaps an earlier version: see `compatibility.completed`.
+        stored: whether rayflow has written the file, so that it has every setting that there was.
 
     Raises:
         ConfigError: the file is missing or not YAML, or a key, kind, type or value does not fit. The message
@@ -186,7 +188,7 @@ def load_options(data: dict[str, Any], overrides: list[str] | None, schema: type
 
 def _interpreted(data: dict[str, Any], what: str) -> dict[str, Any]:
     try:
-        return interpret(data)
+        return respelled(interpret(data))
     except ConfigError as error:
         raise ConfigError(f"{what} cannot be used:\n  {error}") from None
 
@@ -230,6 +232,30 @@ def as_settings(config: BaseModel) -> dict[str, Any]:
         for name in config.sample.unset_parameters:
             data["sample"].pop(name, None)
     return data
+
+
+def as_given(config: BaseModel, dumped: Mapping[str, Any]) -> dict[str, Any]:
+    """A configuration's JSON values without the unset settings that would mean something else if they were set.
+
+    For one that is sent to where the job's folder lies: what is written out there would count as given.
+    """
+    model = type(config)
+    return {
+        name: _given_within(getattr(config, name), setting)
+        for name, setting in dumped.items()
+        if name in config.model_fields_set
+        or not (has_history(model, name) or name in getattr(model, "BINDING_IF_SET", ()))
+    }
+
+
+def _given_within(value: Any, dumped: Any) -> Any:
+    if isinstance(value, BaseModel):
+        return as_given(value, dumped)
+    if isinstance(value, list | tuple) and isinstance(dumped, list):
+        return [_given_within(*each) for each in zip(value, dumped, strict=True)]
+    if isinstance(value, Mapping) and isinstance(dumped, dict):
+        return {key: _given_within(value.get(key), each) for key, each in dumped.items()}
+    return dumped
 
 
 def _validate(
@@ -466,11 +492,11 @@ def _over(below: Any, value: Any, name: str) -> Any:
 
 def _read_yaml(path: Place, typed: bool) -> dict[str, Any]:
     try:
-        if provided(path).stat().st_size > BoundedLoader.max_characters:
+        if overlay.text_of(path) is None and provided(path).stat().st_size > BoundedLoader.max_characters:
             raise YamlLimitError(
                 f"is larger than {BoundedLoader.max_characters >> 20} MiB: give data as prompts.train.path"
             )
-        data = parse_yaml(read_text(provided(path)), typed)
+        data = parse_yaml(overlay.text_of(path) or read_text(provided(path)), typed)
     except YamlLimitError as error:
         raise ConfigError(f"Configuration file '{path}' {error}.") from None
     except FileNotFoundError:

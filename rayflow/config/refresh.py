@@ -8,7 +8,6 @@ from typing import Annotated, Any, Literal
 from pydantic import Field, ValidationInfo, field_validator, model_validator
 
 from rayflow.config.run import OnCodeChange, RunConfig
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import Options
 from rayflow.errors import ConfigError
 from rayflow.redaction import command_holds_secret
@@ -56,8 +55,8 @@ class GateOptions(Options):
     min_paired: float | None = Field(default=0.5, ge=0, le=1)
     max_lost: float | None = Field(default=0.5, ge=0, le=1)
     min_rows: int | None = Field(default=1, ge=0)
-    max_rescore_drift: Annotated[float | None, Earlier(absent=0.5)] = Field(default=0.5, gt=0)
-    max_reversed: Annotated[float | None, Earlier(absent=0.05)] = Field(default=0.05, ge=0, le=1)
+    max_rescore_drift: float | None = Field(default=0.5, gt=0)
+    max_reversed: float | None = Field(default=0.05, ge=0, le=1)
 
     @model_validator(mode="after")
     def _some_rate_is_accepted(self) -> GateOptions:
@@ -86,7 +85,7 @@ class RetentionOptions(Options):
     days: float = Field(default=14, ge=0)
     runs: int = Field(default=3, ge=0)
     grace_hours: int = Field(default=24, ge=0)
-    models: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
+    models: int | None = Field(default=None, gt=0)
 
 
 _Bar = Annotated[float, Field(ge=0, lt=1)] | Literal["auto"] | None
@@ -118,16 +117,16 @@ class PromoteOptions(Options):
     """
 
     min_win_rate: float = Field(default=0.5, ge=0, lt=1)
-    max_benchmark_drop: Annotated[_Bar, Earlier(defaults=(0.01,))] = "auto"
-    max_guard_rise: Annotated[_Bar, Earlier(defaults=(0.05,))] = "auto"
+    max_benchmark_drop: _Bar = "auto"
+    max_guard_rise: _Bar = "auto"
     max_length_change: float | None = Field(default=None, gt=0)
     check_collapse: bool = True
     start_from: Literal["service", "base"] = "service"
     resample: float = Field(default=0.0, ge=0, le=1)
     deploy: str | tuple[str, ...] | None = None
     deploy_timeout_seconds: float = Field(default=1800.0, gt=0, le=10**6)
-    stalled_after: Annotated[int, Earlier(absent=7)] = Field(default=7, gt=0)
-    max_held_out: Annotated[int, Earlier(absent=500)] = Field(default=500, ge=0)
+    stalled_after: int = Field(default=7, gt=0)
+    max_held_out: int = Field(default=500, ge=0)
 
     @property
     def allows_drift(self) -> bool:
@@ -183,7 +182,7 @@ class ContinualOptions(Options):
     rows: Literal["new", "all"] = "new"
     days: int | None = Field(default=None, gt=0, le=36_500)
     replay: float = Field(default=1.0, ge=0)
-    accumulate: Annotated[bool, Earlier(absent=False)] = True
+    accumulate: bool = True
     backlog: int = Field(default=2, ge=0)
     stay_close: float = Field(default=1.0, ge=0)
     search: Literal["auto", "always"] = "auto"
@@ -230,11 +229,11 @@ class RefreshOptions(Options):
     retention: RetentionOptions = RetentionOptions()
     lease_seconds: float = Field(default=300.0, gt=0)
     train: bool = False
-    promote: Annotated[PromoteOptions | None, Earlier(absent=None)] = None
-    catch_up_days: Annotated[int, Earlier(absent=30)] = Field(default=30, ge=0, le=3660)
-    continual: Annotated[ContinualOptions | None, Earlier(absent=None)] = ContinualOptions()
-    initial_data: Annotated[str | None, Earlier(absent=None)] = None
-    feedback: Annotated[FeedbackOptions | None, Earlier(absent=None)] = None
+    promote: PromoteOptions | None = None
+    catch_up_days: int = Field(default=30, ge=0, le=3660)
+    continual: ContinualOptions | None = ContinualOptions()
+    initial_data: str | None = None
+    feedback: FeedbackOptions | None = None
 
     @field_validator("promote", "continual", mode="before")
     @classmethod
@@ -260,7 +259,7 @@ class RefreshConfig(RunConfig):
 
     refresh: RefreshOptions = RefreshOptions()
     score: Literal["always"] = "always"
-    on_code_change: Annotated[OnCodeChange, Earlier(absent="recompute")] = "recompute"
+    on_code_change: OnCodeChange = "recompute"
 
     @property
     def gate(self) -> GateOptions:
@@ -319,16 +318,6 @@ class RefreshConfig(RunConfig):
         if self.has_rounds and self.source != "sampled":
             raise ValueError(
                 "the rounds of a night sample their responses: set rounds.num: 1, or source: sampled"
-            )
-        if (
-            self.has_rounds
-            and self.rounds.num != "auto"
-            and self.prompts.evaluation
-            and not self.prompts.validation
-        ):
-            raise ValueError(
-                "the prompts that choose a night's best round cannot give its verdict: set prompts.validation, or "
-                "rounds.num: auto, which sets training prompts aside"
             )
         if self.loss_reads_sampler:
             raise ValueError(

@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 from pydantic import Field, field_validator, model_validator
 
-from rayflow.config.run import ChatBlock, ComputeOptions, JobConfig
+from rayflow.config.run import ComputeOptions, JobConfig
 from rayflow.core.options import Options
 from rayflow.models.chat.template import ChatOptions
 from rayflow.sources.options import PromptSource
@@ -86,7 +86,7 @@ class RewardConfig(JobConfig):
 
     kind: Literal["classifier", "ranker"]
     data: PreferenceOptions
-    chat: ChatBlock = ChatOptions()
+    chat: ChatOptions = ChatOptions()
     train: TrainOptions = Field(default={}, validate_default=True)
     evaluate: QualityOptions = QualityOptions()
     max_failed_fraction: float = Field(default=0.05, ge=0, le=1)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Annotated, Any, Literal
 
-from packaging.version import Version
 from pydantic import (
     AfterValidator,
     BeforeValidator,
@@ -23,7 +22,6 @@ from rayflow.config.benchmarks import Benchmarks
 from rayflow.config.default_method import default_method, given_method
 from rayflow.config.interpret import settings_yaml
 from rayflow.config.sample import SampleOptions
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import (
     STORED,
     EngineOptions,
@@ -46,7 +44,6 @@ from rayflow.models.vllm.lora import why_not_served
 from rayflow.notifications.options import NotifyOptions
 from rayflow.pairing.limits import PairLimits
 from rayflow.sources.options import PromptSource
-from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, as_place, is_url
 from rayflow.training.options import LimitOptions, TrainOptions
 
@@ -57,7 +54,7 @@ class PromptOptions(Options):
     Attributes:
         train: the training prompts.
         validation: held-out prompts on which rounds are compared, and on which `train.choose` selects the model. If
-            unset, a search and `rounds.num: auto` set up to a fifth of the training prompts aside, 256 at most.
+            unset, a search and a job of rounds set up to a fifth of the training prompts aside, 256 at most.
         evaluation: held-out prompts for the final comparison. If unset, no win rate is measured.
         train_range: use only the usable training prompts from the first index up to, but not including, the second,
             such as [1000, 2000]. None uses all. `rounds.prompts_per_round` sets it for each round.
@@ -68,8 +65,8 @@ class PromptOptions(Options):
     train: PromptSource
     validation: PromptSource | None = None
     evaluation: PromptSource | None = None
-    train_range: Annotated[tuple[int, int] | None, Earlier(absent=None)] = None
-    evaluation_fraction: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0, lt=1)
+    train_range: tuple[int, int] | None = None
+    evaluation_fraction: float | None = Field(default=None, gt=0, lt=1)
 
     @model_validator(mode="wrap")
     @classmethod
@@ -118,7 +115,7 @@ class ReferenceOptions(Options):
     source: Literal["recompute", "sampler"] = "recompute"
     check_fraction: float = Field(default=0.05, ge=0, le=1)
     max_difference: float = Field(default=0.5, gt=0)
-    precision: Annotated[Literal["float32", "bfloat16", "4bit"] | None, Earlier(null="bfloat16")] = None
+    precision: Literal["float32", "bfloat16", "4bit"] | None = None
     batch_tokens: int = Field(default=4096, gt=0)
 
 
@@ -174,8 +171,8 @@ class EvaluationOptions(Options):
             the model is better, and which model `train.choose` keeps.
         drift: the change on ordinary prompts. null skips it.
         limits: what a better model must keep. A search chooses under them, like `train.choose.limits`.
-        original_model: an earlier model with which the policy and the baseline are both compared. The limits then hold
-            against that model too. A refresh sets it to model 0.
+        original_model: an earlier model with which the policy and the baseline are both compared. The reward, the
+            benchmarks and the limits then hold against that model too. A refresh sets it to model 0.
         seed: the seed of the responses to held-out prompts. If unset, the sampling seed; in rounds, that of round 1.
         validation: also measure the trained model on `prompts.validation`. If unset, rounds choose its size.
     """
@@ -190,19 +187,17 @@ class EvaluationOptions(Options):
     baseline: Literal["sft", "target"] = "sft"
     baseline_model: str | None = None
     num_samples: int = Field(default=8, gt=0)
-    temperature: Annotated[float | None, Earlier(absent=None)] = Field(default=None, ge=0)
+    temperature: float | None = Field(default=None, ge=0)
     confidence: float = Field(default=0.95, gt=0, lt=1)
     num_resamples: int = Field(default=10_000, gt=0)
     benchmarks: Benchmarks = ()
-    engine: Annotated[EngineOptions | None, Earlier(absent=None)] = None
-    rewards: Annotated[
-        dict[str, MemberOptions], Field(max_length=8), AfterValidator(check_reward_names), Earlier(absent={})
-    ] = {}
-    drift: Annotated[DriftOptions | None, Earlier(absent=None)] = DriftOptions()
-    limits: Annotated[LimitOptions | None, Earlier(absent=None)] = None
-    original_model: Annotated[str | None, Earlier(absent=None)] = None
-    seed: Annotated[int | None, Earlier(absent=None)] = Field(default=None, ge=0)
-    validation: Annotated[ValidationOptions | None, Earlier(absent=None)] = None
+    engine: EngineOptions | None = None
+    rewards: Annotated[dict[str, MemberOptions], Field(max_length=8), AfterValidator(check_reward_names)] = {}
+    drift: DriftOptions | None = DriftOptions()
+    limits: LimitOptions | None = None
+    original_model: str | None = None
+    seed: int | None = Field(default=None, ge=0)
+    validation: ValidationOptions | None = None
 
     def against(self, baseline_model: str, first_model: str) -> EvaluationOptions:
         """For a later round or refresh: drift stays relative to the first model, so that it cannot add up unseen."""
@@ -315,8 +310,8 @@ class NodeOptions(Options):
     count: int = Field(default=1, gt=0)
     num_cpus: float = Field(ge=0)
     num_gpus: int = Field(default=0, ge=0)
-    gpu: Annotated[str | None, Earlier(absent=None)] = None
-    memory_gib: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
+    gpu: str | None = None
+    memory_gib: float | None = Field(default=None, gt=0)
     resources: dict[str, Annotated[float, Field(gt=0)]] = {}
 
 
@@ -358,7 +353,7 @@ class ComputeOptions(Options):
     address: str | None = None
     shard_size: int = Field(default=8, gt=0)
     sample: PoolOptions = PoolOptions(in_flight=3)
-    sources: Annotated[dict[str, PoolOptions], Earlier(absent={})] = {}
+    sources: dict[str, PoolOptions] = {}
     score: PoolOptions = PoolOptions(num_cpus=0.5)
     label: PoolOptions = PoolOptions(num_cpus=0.25)
     encode: PoolOptions = PoolOptions(num_cpus=0.25)
@@ -368,9 +363,9 @@ class ComputeOptions(Options):
     max_restarts: int = Field(default=3, ge=0)
     nodes: tuple[NodeOptions, ...] = ()
     stall_minutes: float = Field(default=60.0, ge=0)
-    resident_workers: Annotated[bool | Literal["auto"], Earlier(absent="auto")] = "auto"
-    evaluate_on_trainers: Annotated[bool, Earlier(absent=False)] = False
-    fused_layers: Annotated[bool | Literal["auto"], Earlier(absent="auto")] = "auto"
+    resident_workers: bool | Literal["auto"] = "auto"
+    evaluate_on_trainers: bool = False
+    fused_layers: bool | Literal["auto"] = "auto"
 
     @property
     def reference_pool(self) -> PoolOptions:
@@ -398,7 +393,7 @@ class ComputeOptions(Options):
 
 
 class RoundOptions(Options):
-    """Iterative training: each round samples from the model so far, and trains it. The best round is the result.
+    """Iterative training: each round samples from the model so far, and trains it. The best round is kept if better.
 
     Attributes:
         num: the number of rounds, or "auto" to repeat until the gain ends.
@@ -416,13 +411,13 @@ class RoundOptions(Options):
     """
 
     num: PositiveInt | Literal["auto"] = 1
-    patience: Annotated[int, Earlier(absent=4)] = Field(default=4, gt=0)
-    on_harm: Annotated[Literal["discard", "continue"], Earlier(absent="discard")] = "discard"
-    on_reward_change: Annotated[Literal["stop", "continue"], Earlier(absent="stop")] = "stop"
+    patience: int = Field(default=4, gt=0)
+    on_harm: Literal["discard", "continue"] = "discard"
+    on_reward_change: Literal["stop", "continue"] = "stop"
     reference: Literal["previous", "original"] = "previous"
     resample: bool = True
     overrides: tuple[dict[str, Any], ...] = ()
-    prompts_per_round: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
+    prompts_per_round: int | None = Field(default=None, gt=0)
 
     @field_validator("num", mode="wrap")
     @classmethod
@@ -459,8 +454,8 @@ class RunBudget(Budget):
         gpu_hours: the same for its GPU hours.
     """
 
-    hours: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
-    gpu_hours: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
+    hours: float | None = Field(default=None, gt=0)
+    gpu_hours: float | None = Field(default=None, gt=0)
 
     @model_serializer(mode="wrap")
     def _only_if_set(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
@@ -491,9 +486,9 @@ class JobConfig(Options):
     seed: int = Field(default=0, ge=0)
     model: str
     track: TrackerOptions = Field(default={"kind": "none"}, validate_default=True)
-    on_code_change: Annotated[OnCodeChange, Earlier(absent="stop")] = "stop"
-    notify: Annotated[NotifyOptions | None, Earlier(absent=None)] = None
-    budget: Annotated[Budget | None, Earlier(absent=None)] = None
+    on_code_change: OnCodeChange = "stop"
+    notify: NotifyOptions | None = None
+    budget: Budget | None = None
 
     @field_validator("runs_dir")
     @classmethod
@@ -508,17 +503,9 @@ class JobConfig(Options):
         """The run's folder."""
         return as_place(self.runs_dir).expanduser().absolute() / self.name
 
-    def began_before(self, version: str) -> bool:
-        """Whether an earlier version of rayflow has started the run in this directory."""
-        marker = self.root / "run.json"
-        return marker.exists() and Version(read_json(marker)["version"]) < Version(version)
-
     def to_yaml(self) -> str:
         """The resolved configuration, every default written out."""
         return settings_yaml(self.model_dump(mode="json", context=STORED))
-
-
-ChatBlock = Annotated[ChatOptions, Earlier(absent={"system": None, "template_kwargs": {}, "thoughts": []})]
 
 
 class RunConfig(JobConfig):
@@ -540,18 +527,16 @@ class RunConfig(JobConfig):
         budget: the job's limits for endpoints, and for the time of its rounds. Not part of a fingerprint.
     """
 
-    budget: Annotated[RunBudget | None, Earlier(absent=None)] = None
+    budget: RunBudget | None = None
     source: Literal["sampled", "given", "direct", "targets"] = "sampled"
     prompts: PromptOptions
     sample: SampleOptions = SampleOptions()
     reward: RewardOptions = Field(default=None, validate_default=True)
     score: Literal["needed", "always"] = "needed"
-    chat: ChatBlock = ChatOptions()
+    chat: ChatOptions = ChatOptions()
     select: SelectionOptions = None
     pair: PairingOptions = None
-    pair_limits: Annotated[PairLimits, Earlier(absent={"max_length_difference": None, "distinct": False})] = (
-        PairLimits()
-    )
+    pair_limits: PairLimits = PairLimits()
     reference: ReferenceOptions = ReferenceOptions()
     train: TrainOptions = TrainOptions()
     evaluate: EvaluationOptions = EvaluationOptions()

@@ -16,9 +16,9 @@ from pydantic import (
     model_validator,
 )
 
-from rayflow.core.compatibility import Earlier, completed, renamed
 from rayflow.core.options import STORED, EngineOptions, KindOptions, Options
 from rayflow.engines.base import SamplingOptions, endpoint_model, is_endpoint
+from rayflow.migrate.settings import completed
 
 POLICY = "policy"
 """The default name of the source that is the run's own model."""
@@ -69,7 +69,7 @@ class SourceOptions(Options):
     model: str | None = None
     num_candidates: int | None = Field(default=None, gt=0)
     max_tokens: int | None = Field(default=None, gt=0)
-    min_tokens: Annotated[int | None, Earlier(absent=None)] = Field(default=None, ge=0)
+    min_tokens: int | None = Field(default=None, ge=0)
     temperature: float | None = Field(default=None, ge=0)
     top_k: int | None = Field(default=None, ge=0)
     top_p: float | None = Field(default=None, gt=0, le=1)
@@ -161,20 +161,17 @@ class SampleOptions(SamplingOptions):
 
     engine: EngineOptions = Field(default={"kind": "vllm"}, validate_default=True)
     model: str | None = None
-    weaker_model: Annotated[str | None, Earlier(absent=None)] = None
-    sources: Annotated[tuple[SourceOptions, ...], Earlier(absent=[])] = ()
-    thoughts: Annotated[ThoughtsMode, Earlier(absent="auto")] = "auto"
+    weaker_model: str | None = None
+    sources: tuple[SourceOptions, ...] = ()
+    thoughts: ThoughtsMode = "auto"
     seed: int | None = Field(default=None, ge=0)
-    logprobs: Annotated[Literal["needed", "always"], Earlier(absent="needed")] = "needed"
+    logprobs: Literal["needed", "always"] = "needed"
 
     @model_validator(mode="before")
     @classmethod
-    def _of_earlier_versions(cls, data: Any, info: ValidationInfo) -> Any:
+    def _with_stored_names(cls, data: Any, info: ValidationInfo) -> Any:
         """As of all options, but a sampling parameter that is not stored stays unset. Its default is what was done."""
-        if not isinstance(data, dict):
-            return data
-        data = renamed(cls, data)
-        if info.context != STORED:
+        if not isinstance(data, dict) or info.context != STORED:
             return data
         return {
             key: value for key, value in completed(cls, data).items() if key in data or key not in PARAMETERS

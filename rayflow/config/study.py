@@ -8,7 +8,6 @@ from typing import Annotated, Any, Literal
 from pydantic import Field, model_validator
 
 from rayflow.config.run import JobConfig
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import Options
 
 
@@ -48,7 +47,7 @@ class RowOptions(Options):
     title: str
     group: Literal["direct", "sft", "rso", "other"] = "other"
     settings: dict[str, Any] = {}
-    num_seeds: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
+    num_seeds: int | None = Field(default=None, gt=0)
 
 
 class SweepOptions(Options):
@@ -113,13 +112,11 @@ class StudyConfig(JobConfig):
 
     seeds: tuple[int, ...] = Field(default=(1, 2, 3), min_length=1)
     parts: PartOptions
-    proxies: Annotated[
-        dict[Annotated[str, Field(pattern=r"^[A-Za-z0-9_]+$")], dict[str, Any]], Earlier(absent={})
-    ] = {}
+    proxies: dict[Annotated[str, Field(pattern=r"^[A-Za-z0-9_]+$")], dict[str, Any]] = {}
     rows: dict[str, RowOptions] = Field(min_length=1)
     sweeps: dict[str, SweepOptions] = {}
     tables: dict[str, TableOptions] = {}
-    gains: Annotated[dict[str, str], Earlier(absent={})] = {}
+    gains: dict[str, str] = {}
     notes: tuple[str, ...] = ()
     keep_models: bool = False
 

@@ -16,9 +16,9 @@ from pydantic import (
     model_validator,
 )
 
-from rayflow.core.compatibility import completed, fingerprinted, renamed
 from rayflow.core.registry import FAMILIES, resolve, stored_kind
 from rayflow.errors import ConfigError
+from rayflow.migrate.settings import completed, fingerprinted
 
 STORED = "stored"
 """Context of `model_validate` for what a version of rayflow has written, whichever one."""
@@ -37,11 +37,11 @@ class Options(BaseModel):
 
     @model_validator(mode="before")
     @classmethod
-    def _of_earlier_versions(cls, data: Any, info: ValidationInfo) -> Any:
-        """See `compatibility`."""
+    def _with_stored_names(cls, data: Any, info: ValidationInfo) -> Any:
+        """Resolve aliases, and complete what rayflow has stored."""
         if not isinstance(data, dict):
             return data
-        data = renamed(cls, data)
+        data = dict(data)
         for alias, name in key_aliases(cls).items():
             if alias in data and name in data:
                 raise ValueError(f"'{alias}' and '{name}' are two names of one setting: remove one")

@@ -15,20 +15,6 @@ from typing import Any
 
 from rayflow.errors import ConfigError, RayflowError
 
-MOVED: dict[str, str] = {
-    "rayflow.sources.hh:HelpfulHarmless": "rayflow.sources.layouts.hh:HelpfulHarmless",
-    "rayflow.sources.tldr:Tldr": "rayflow.sources.layouts.tldr:Tldr",
-    "rayflow.sources.ultrafeedback:UltraFeedback": "rayflow.sources.layouts.ultrafeedback:UltraFeedback",
-    "rayflow.sources.groups:Groups": "rayflow.sources.layouts.groups:Groups",
-    "rayflow.sources.ranked:Ranked": "rayflow.sources.layouts.ranked:Ranked",
-    "rayflow.sources.trl:Trl": "rayflow.sources.layouts.trl:Trl",
-    "rayflow.sources.prompts:Prompts": "rayflow.sources.layouts.prompts:Prompts",
-    "rayflow.sources.auto:Auto": "rayflow.sources.layouts.auto:Auto",
-    "rayflow.rewards.judge:JudgeReward": "rayflow.rewards.judge.reward:JudgeReward",
-    "rayflow.rewards.classifier:ClassifierReward": "rayflow.rewards.classifier.reward:ClassifierReward",
-}
-"""Where "module:name" lies today, of what configurations may name: {"rayflow.old:Name": "rayflow.new:Name"}."""
-
 FAMILIES: dict[str, dict[str, str]] = {
     "engine": {
         "vllm": "rayflow.engines.vllm:VllmEngine",
@@ -208,7 +194,7 @@ def load_object(target: str, what: str) -> Any:
         ConfigError: not of that form, the module cannot be imported or fails meanwhile, or has no such name.
         RayflowError: the module's own, unchanged.
     """
-    module_name, _, name = MOVED.get(target, target).partition(":")
+    module_name, _, name = target.partition(":")
     if not module_name or not name:
         raise ConfigError(f"{what} '{target}' must have the form 'module:name'.")
     try:

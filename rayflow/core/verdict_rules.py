@@ -1,6 +1,15 @@
-"""The names of the rules in `rayflow.evaluation.verdict`, which runs store and a search reads."""
+"""The outcomes and the names of the rules in `rayflow.evaluation.verdict`, which runs store and a search reads."""
 
 from enum import StrEnum
+
+
+class Outcome(StrEnum):
+    """As `summary.json` has it."""
+
+    BETTER = "better"
+    UNCLEAR = "no clear difference"
+    WORSE = "worse"
+    UNMEASURED = "could not be measured"
 
 
 class Rule(StrEnum):
@@ -15,6 +24,7 @@ class Rule(StrEnum):
     OPINION_LOSS = "second_opinion_loss"
     REWARD_LOSS = "training_reward_loss"
     BENCHMARK_LOSS = "benchmark_loss"
+    ORIGINAL_LOSS = "original_model_loss"
     SLICE_LOSS = "slice_loss"
     NO_GAIN = "no_gain"
     LOWER_MEAN = "lower_mean"
@@ -23,7 +33,15 @@ class Rule(StrEnum):
 
 
 LOSSES = frozenset(
-    {Rule.LOSS, Rule.MEAN_LOSS, Rule.OPINION_LOSS, Rule.REWARD_LOSS, Rule.BENCHMARK_LOSS, Rule.SLICE_LOSS}
+    {
+        Rule.LOSS,
+        Rule.MEAN_LOSS,
+        Rule.OPINION_LOSS,
+        Rule.REWARD_LOSS,
+        Rule.BENCHMARK_LOSS,
+        Rule.ORIGINAL_LOSS,
+        Rule.SLICE_LOSS,
+    }
 )
 """The rules that make a model worse."""
 NO_HARM = frozenset({Rule.NO_GAIN, Rule.LOWER_MEAN, Rule.CONSTANT})

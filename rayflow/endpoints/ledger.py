@@ -137,7 +137,7 @@ def _read(path: Place) -> dict[str, Any]:
         raise ArtifactError(
             f"{path} is corrupt, so this job's spending is unknown. Delete the file to resume without its amounts."
         )
-    return FORMAT.upgraded(content, path)
+    return FORMAT.checked(content, path)
 
 
 def read_ledger(root: Place) -> Totals:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal
 from urllib.parse import urlsplit
 
 from pydantic import BaseModel, Field, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import Options
 from rayflow.errors import ConfigError
 from rayflow.runtime.http_client import HttpOptions
@@ -79,14 +78,14 @@ class EndpointOptions(HttpOptions):
         "price",
     }
 
-    timeout_s: Annotated[float, Earlier(defaults=(60.0,))] = Field(default=600.0, gt=0)
+    timeout_s: float = Field(default=600.0, gt=0)
     model: str
     api: Literal["chat", "completions"] = "chat"
     num_concurrent: int = Field(default=8, gt=0)
     extra: dict[str, Any] = {}
-    requests_per_minute: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
-    tokens_per_minute: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
-    price: Annotated[Price | None, Earlier(absent=None)] = None
+    requests_per_minute: int | None = Field(default=None, gt=0)
+    tokens_per_minute: int | None = Field(default=None, gt=0)
+    price: Price | None = None
 
     @model_validator(mode="after")
     def _extra_keeps_the_protocol(self) -> EndpointOptions:

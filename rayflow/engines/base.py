@@ -16,7 +16,6 @@ from typing import Annotated, Any, Protocol
 import numpy as np
 from pydantic import BeforeValidator, Field, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions, Options, declared, setting
 from rayflow.core.registry import resolve
 from rayflow.endpoints.estimate import Calls
@@ -48,15 +47,14 @@ class SamplingOptions(Options):
     top_k: int = Field(default=40, ge=0)
     top_p: float = Field(default=1.0, gt=0, le=1)
     max_tokens: int = Field(default=128, gt=0)
-    min_tokens: Annotated[int, Earlier(absent=0)] = Field(default=0, ge=0)
-    min_p: Annotated[float, Earlier(absent=0.0)] = Field(default=0.0, ge=0, le=1)
-    repetition_penalty: Annotated[float, Earlier(absent=1.0)] = Field(default=1.0, gt=0)
+    min_tokens: int = Field(default=0, ge=0)
+    min_p: float = Field(default=0.0, ge=0, le=1)
+    repetition_penalty: float = Field(default=1.0, gt=0)
     stop: Annotated[
         tuple[Annotated[str, Field(min_length=1)], ...],
         BeforeValidator(lambda value: (value,) if isinstance(value, str) else value),
-        Earlier(absent=[]),
     ] = ()
-    structured_outputs: Annotated[StructuredOutputs | None, Earlier(absent=None)] = None
+    structured_outputs: StructuredOutputs | None = None
 
     @model_validator(mode="after")
     def _can_reach_min_tokens(self) -> SamplingOptions:
@@ -250,9 +248,7 @@ class EngineNeeds:
 def engine_needs(options: KindOptions, engine: Engine | type[Engine] | None = None) -> EngineNeeds:
     """What an engine declares; without `engine`, only what its settings say."""
     needs = declared(EngineNeeds, engine, options)
-    # An older plugin may keep its server's URL in an attribute of this name.
     needs = replace(needs, endpoint=needs.endpoint is True, dtype=needs.dtype or "bfloat16")
-    # Or have methods of these names for its own use.
     return needs if needs.stay_resident else replace(needs, load_model=None, sleep=None)
 
 

@@ -13,12 +13,11 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import numpy as np
 from pydantic import Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.engines.base import Generation, SamplingOptions, before_stop, check_length
 from rayflow.engines.structured import GrammarCompiler, GrammarMask
@@ -79,7 +78,7 @@ class TransformersEngine:
 
         kind: str = "transformers"
         # In the order of `merge --dtype`: typing caches equal unions, so the first one to be imported decides.
-        dtype: Annotated[Literal["bfloat16", "float16", "float32"] | None, Earlier(null="bfloat16")] = None
+        dtype: Literal["bfloat16", "float16", "float32"] | None = None
         device: str = "auto"
         max_model_len: int | None = None
         max_batch_rows: int = Field(default=128, gt=0)

@@ -14,12 +14,11 @@ import tempfile
 import uuid
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal
 
 import numpy as np
 from pydantic import Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.engines.base import Generation, SamplingOptions, before_stop, check_length
 from rayflow.errors import DataError, EngineDeadError, MissingPackageError, ModelError, StageError
@@ -82,9 +81,7 @@ class VllmEngine:
         )
 
         kind: str = "vllm"
-        dtype: Annotated[
-            Literal["auto", "float32", "bfloat16", "float16"] | None, Earlier(null="bfloat16")
-        ] = None
+        dtype: Literal["auto", "float32", "bfloat16", "float16"] | None = None
         max_model_len: int | None = Field(default=None, gt=0)
         tensor_parallel_size: int = Field(default=1, gt=0)
         gpu_memory_utilization: float = Field(default=0.9, gt=0, le=1)
@@ -93,7 +90,7 @@ class VllmEngine:
         enforce_eager: bool | None = None
         enable_prefix_caching: bool = True
         trust_remote_code: bool = False
-        head_dtype: Annotated[Literal["model", "float32"] | None, Earlier(absent=None)] = None
+        head_dtype: Literal["model", "float32"] | None = None
         extra: dict[str, Any] = {}
 
     optional_logprobs = True

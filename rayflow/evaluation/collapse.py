@@ -149,7 +149,7 @@ def _more_lenient(first: TextStats, second: TextStats) -> TextStats:
     return TextStats(**merged)
 
 
-def echo(
+def echoed_phrase(
     rows: Sequence[tuple[Responses, Responses]],
     max_rise: float,
     min_prompts: int,

@@ -1,29 +1,38 @@
-"""The limits that a trained model breaks, whatever its reward: drift, guards and signs of collapse."""
+"""The limits that a trained model breaks, whatever its reward: drift, guards, degeneration and collapse."""
 
 from __future__ import annotations
 
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from rayflow.core.formatting import percent
 from rayflow.core.rows import Responses
 from rayflow.errors import RewardError
-from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse, echo
+from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse, echoed_phrase
 from rayflow.evaluation.constant import gold_text, gold_verifier, is_custom
+from rayflow.evaluation.degeneration import SYMPTOMS, UNCHANGED, Detector, template_of
 from rayflow.evaluation.drift import Drift
+from rayflow.evaluation.references import reference_rows
 from rayflow.rewards.base import RewardNeeds, guard_faults, reward_needs
 from rayflow.rewards.by_task import scorers_of
 from rayflow.rewards.verifiers.base import ConclusiveOptions
+from rayflow.rewards.verifiers.chrf import ChrfReward
 from rayflow.training.options import Fault, LimitOptions
 
 _ONE_ANSWER = 0.95
+_NEARLY_ALL = 0.9
 _FEWEST_PROMPTS = 4
 """Of one task among several. The mean length of fewer is noise."""
 Pairs = Sequence[tuple[Responses, Responses]]
 """The policy's and the baseline's responses to each prompt."""
+
+
+class _Task(NamedTuple):
+    pairs: list[tuple[Responses, Responses]]
+    scorers: list[Any]
 
 
 class Excess(NamedTuple):
@@ -72,37 +81,55 @@ def check_limits(
         rewards: the run's, built but not set up. The training reward is the last one.
         is_confirmed: whether a second opinion finds a gain.
     """
-    pairs = pairs[:: math.ceil(len(pairs) / MAX_PROMPTS) or 1]
     checked = [(each, each.fault in limits.allow) for each in (_of_drift(limits, drift) if drift else ())]
-    for rows, scorers in _tasks(pairs, rewards):
+    tasks, others = _tasks(pairs, rewards)
+    for rows, scorers in tasks:
+        verifiers = _verifiers(scorers)
+        gold = reference_rows(rows, verifiers)
+        checked += _of_degeneration(limits, rows, verifiers, gold)
         guarded = [needs for needs in map(reward_needs, scorers) if needs.guards is not None]
         found = list(_of_guards(limits, rows, guarded))
         # Where a verifier decides, a model that replies with one word or in a fixed format has learned its task.
-        is_conclusive = any(isinstance(getattr(part, "options", None), ConclusiveOptions) for part in scorers)
-        if not is_conclusive:
+        if not verifiers:
             topic_column = next((each.guards.topic_column for each in guarded if each.guards), None)
-            found += _of_collapse(limits, rows, topic_column)
-        may_repeat = is_conclusive or gold_text(rows[0][0]) is not None
-        if may_repeat and not any(gold_verifier(each, rows[0][0]) for each in rewards[:1]):
-            found += _of_one_answer(limits, rows)
+            found += _of_collapse(limits, rows, topic_column, gold)
+        if (verifiers or gold) and not any(gold_verifier(each, rows[0][0]) for each in rewards[:1]):
+            found += _of_one_answer(limits, rows, gold)
         warned = limits.warned_faults(
             is_confirmed or any(is_custom(each, rows[0][0]) for each in rewards[-1:])
         )
         checked += [(each, each.fault in warned) for each in found]
+    if len(others.pairs) >= _FEWEST_PROMPTS:
+        verifiers = _verifiers(others.scorers)
+        checked += _of_degeneration(limits, others.pairs, verifiers, reference_rows(others.pairs, verifiers))
     return LimitResult(
         tuple(each for each, is_warning in checked if not is_warning),
         tuple(each.text for each, is_warning in checked if is_warning),
     )
 
 
-def _tasks(pairs: Pairs, rewards: Sequence[Any]) -> list[tuple[Pairs, list[Any]]]:
-    """The rows that the same rewards and members score, with those. Rows with a gold answer stand apart."""
-    tasks: dict[tuple[int, ...], tuple[list[Any], list[Any]]] = {}
+def _tasks(pairs: Pairs, rewards: Sequence[Any]) -> tuple[list[_Task], _Task]:
+    """The rows that the same rewards and members score, and the rows of all tasks that are too small by themselves.
+
+    Rows with a gold answer stand apart.
+    """
+    groups: dict[tuple[int, ...], _Task] = {}
     for pair in pairs:
         scorers = [part for reward in rewards for part in scorers_of(reward, pair[0])]
         key = (gold_text(pair[0]) is None, *map(id, scorers))
-        tasks.setdefault(key, ([], scorers))[0].append(pair)
-    return [task for task in tasks.values() if len(task[0]) >= min(_FEWEST_PROMPTS, len(pairs))]
+        groups.setdefault(key, _Task([], scorers)).pairs.append(pair)
+    tasks, others = [], _Task([], [])
+    for rows, scorers in groups.values():
+        if len(rows) >= min(_FEWEST_PROMPTS, len(pairs)):
+            tasks.append(_Task(rows[:: math.ceil(len(rows) / MAX_PROMPTS)], scorers))
+        else:
+            others.pairs.extend(rows)
+            others.scorers.extend(scorers)
+    return tasks, others
+
+
+def _verifiers(scorers: Sequence[Any]) -> list[Any]:
+    return [part for part in scorers if isinstance(getattr(part, "options", None), ConclusiveOptions)]
 
 
 def reward_parts(reward: Any) -> Iterator[Any]:
@@ -137,10 +164,49 @@ def _of_guards(limits: LimitOptions, pairs: Pairs, guarded: list[RewardNeeds]) -
                 yield Excess("max_guard_rise", _rise(f"fail '{name}'", before.get(name, 0.0), rate))
 
 
-def _of_one_answer(limits: LimitOptions, pairs: Pairs) -> Iterator[Excess]:
+def _of_degeneration(
+    limits: LimitOptions, pairs: Pairs, verifiers: Sequence[Any], gold: Sequence[Responses]
+) -> Iterator[tuple[Excess, bool]]:
+    """Truncation, loops and echoes under every reward, each with whether it is only a warning.
+
+    Without `max_fault_rise` they are warnings at its default, since the reward may hide them.
+    """
+    limit = LimitOptions().max_fault_rise if limits.max_fault_rise is None else limits.max_fault_rise
+    policy, baseline = zip(*pairs, strict=True)
+    is_prose = all(isinstance(part, ChrfReward) for part in verifiers)
+    detector = Detector(is_prose, template_of(policy), bool(gold))
+    after = detector.rates(policy)
+    if max(after.values()) <= (limit or 0):
+        return
+    before, usual = detector.rates(baseline), detector.rates(gold)
+    # Where the task is to correct a text, a careful model often leaves it unchanged. Without gold answers, such a task
+    # shows in a model that makes small changes more often than none.
+    is_editing = detector.kept_fraction(gold or policy) > (0.5 if gold else 2 * after[UNCHANGED])
+    named = set()
+    for symptom in SYMPTOMS:
+        old, new = before[symptom], after[symptom]
+        may_rise = is_editing and symptom == UNCHANGED
+        has_risen = _has_risen(max(old, usual[symptom]), new, limit, pairs)
+        # A bad start excuses a model that improves on it, but not one that is as bad in nearly every response.
+        is_as_bad = new >= _NEARLY_ALL and not _has_risen(new, old, 0, pairs) and not _is_flat(pairs)
+        is_unusual = bool(gold) and _has_risen(usual[symptom], new, limit, pairs)
+        if symptom.fault not in named and ((has_risen and not may_rise) or (is_as_bad and is_unusual)):
+            named.add(symptom.fault)
+            text = _rise(symptom.text, old, new, None if has_risen else usual[symptom])
+            is_warning = limits.max_fault_rise is None or symptom.fault in limits.allow
+            yield Excess("max_fault_rise", text, symptom.fault), is_warning
+
+
+def _is_flat(pairs: Pairs) -> bool:
+    """Whether all responses have one reward. The verdict then says that nothing could be measured."""
+    return len({reward for pair in pairs for row in pair for reward in getattr(row, "rewards", ())}) == 1
+
+
+def _of_one_answer(limits: LimitOptions, pairs: Pairs, gold: Sequence[Responses]) -> Iterator[Excess]:
     """For rewards that cannot score a constant answer: under a schema, one valid response passes for every prompt."""
     texts = [" ".join(text.casefold().split()) for row, _ in pairs for text in row.responses]
-    is_usual = _is_one_answer([gold_text(row) or row.prompt_id for row, _ in pairs])
+    answers = {row.prompt_id: row.responses[0] for row in gold}
+    is_usual = _is_one_answer([answers.get(row.prompt_id, row.prompt_id) for row, _ in pairs])
     if (
         limits.max_fault_rise is not None
         and len(pairs) >= PHRASE_MIN_PROMPTS
@@ -157,15 +223,17 @@ def _is_one_answer(texts: list[str]) -> bool:
     return max(Counter(texts).values()) >= _ONE_ANSWER * len(texts)
 
 
-def _of_collapse(limits: LimitOptions, pairs: Pairs, topic_column: str | None) -> Iterator[Excess]:
+def _of_collapse(
+    limits: LimitOptions, pairs: Pairs, topic_column: str | None, gold: Sequence[Responses]
+) -> Iterator[Excess]:
     # A small run has fewer validation prompts than a phrase needs elsewhere.
     min_prompts = min(PHRASE_MIN_PROMPTS, max(4, len(pairs) // 3))
-    gold = [replace(row, responses=(text,)) for row, _ in pairs if (text := gold_text(row))]
     found = collapse(pairs, topic_column, limits.max_phrase_rise or 1.0, min_prompts, gold)
     if text := found.shrinkage(limits.min_length_ratio or 0):
         yield Excess("min_length_ratio", text, "shortening")
     policy, baseline = zip(*pairs, strict=True)
     faults = found.faults
+    del faults["loops"]  # see `_of_degeneration`
     faults["empty"] = "are empty", _empty_fraction(baseline), _empty_fraction(policy)
     for fault, (text, before, after) in faults.items():
         if _has_risen(before, after, limits.max_fault_rise, pairs):
@@ -173,7 +241,7 @@ def _of_collapse(limits: LimitOptions, pairs: Pairs, topic_column: str | None) -
     if phrase := found.shared_phrase:
         yield Excess("max_phrase_rise", _rise(f'contain "{phrase.text}"', phrase.baseline, phrase.policy))
     elif limits.max_fault_rise is not None and (
-        phrase := echo(pairs, limits.max_fault_rise, min_prompts, gold)
+        phrase := echoed_phrase(pairs, limits.max_fault_rise, min_prompts, gold)
     ):
         text = _rise(f'echo the prompt with "{phrase.text}"', phrase.baseline, phrase.policy)
         yield Excess("max_fault_rise", text, "copying")
@@ -184,8 +252,9 @@ def _empty_fraction(rows: Sequence[Responses]) -> float:
     return sum(not text.strip() for text in texts) / len(texts)
 
 
-def _rise(fault: str, before: float, after: float) -> str:
-    return f"{percent(after, 0)} of responses {fault} (before: {percent(before, 0)})"
+def _rise(fault: str, before: float, after: float, gold: float | None = None) -> str:
+    usual = "" if gold is None else f", gold answers: {percent(gold, 0)}"
+    return f"{percent(after, 0)} of responses {fault} (before: {percent(before, 0)}{usual})"
 
 
 def _has_risen(before: float, after: float, limit: float | None, pairs: Pairs) -> bool:

@@ -31,7 +31,7 @@ class Shares:
     Attributes:
         win, tie, loss: shares that sum to 1.
         win_rate, low, high: wins and half of the ties.
-        num_decided: prompts on which one side is ahead; None in results of versions that did not count them.
+        num_decided: prompts on which one side is ahead; None in a stored result that lacks the count.
     """
 
     win: float

@@ -1,32 +1,22 @@
-"""Whether a model is better than its baseline. The search, the reports, `publish` and the nightly gate read this."""
+"""The rules by which a model is better than its baseline. `pipeline.verdict` applies them, and stores the result."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from enum import StrEnum
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 import numpy as np
 
 from rayflow.core.formatting import count, percent, reward
-from rayflow.core.rows import Verdict
-from rayflow.core.stats import sign_flip_p
-from rayflow.core.verdict_rules import LOSSES, Rule
+from rayflow.core.rows import Responses, Verdict
+from rayflow.core.seeds import rng
+from rayflow.core.stats import bootstrap_mean, sign_flip_p
+from rayflow.core.verdict_rules import LOSSES, Outcome, Rule
 from rayflow.evaluation.constant import Constant
-from rayflow.evaluation.paired import Units, prompts_needed, unit_sums
+from rayflow.evaluation.paired import Units, prompts_needed, unit_sums, widened
 from rayflow.evaluation.slices import Slice, lost_slices
 from rayflow.evaluation.win_rate import WinRate, win_rate
-
-
-class Outcome(StrEnum):
-    """As `summary.json` has it."""
-
-    BETTER = "better"
-    UNCLEAR = "no clear difference"
-    WORSE = "worse"
-    UNMEASURED = "could not be measured"
-
 
 _NO_MEASURE = {Rule.UNCOMPARED, Rule.SEEN, Rule.FLAT}
 _MEAN_LEVEL = 0.4
@@ -40,28 +30,40 @@ class Comparison:
 
     Attributes:
         name: of a second opinion; "" for the training reward.
-        rows: one for each prompt that both have a reward for, and that the model was not trained on.
-        num_seen: the prompts that are left out because it was.
-        num_failed: how many more prompts failed for the model than for the baseline.
+        rows: one for each prompt that the model was not trained on, unless it failed for both models.
+        pairs: the policy's and the baseline's responses, for each of `rows`.
+        num_seen: the prompts that are left out because the model was trained on them.
+        on_seen: the same comparison on those prompts, if there are no others.
+        failed, baseline_failed: the ids of the `rows` that failed for only that model. They have the lowest reward.
         constant: None without gold answers.
         units: of `rows`.
         slices: see `slices_of`.
         unchanged: see `unchanged_sentence`.
         is_custom: whether the user's own code gave the rewards. Their mean is then the user's goal.
+        is_binary: whether all rewards are 0 or 1. The win rate then only restates the fraction of right responses.
     """
 
     name: str = ""
     rows: Sequence[Verdict]
+    pairs: Sequence[tuple[Responses, Responses]] = ()
     num_seen: int = 0
-    num_failed: int = 0
+    on_seen: Comparison | None = None
+    failed: Collection[str] = ()
+    baseline_failed: Collection[str] = ()
     constant: Constant | None = None
     units: Units = None
     slices: Sequence[Slice] = ()
     unchanged: str = ""
     is_custom: bool = False
+    is_binary: bool = False
     confidence: float = 0.95
     num_resamples: int = 10_000
     seed: int = 0
+
+    @property
+    def shown(self) -> Comparison:
+        """On the unseen prompts, or on all where there are none."""
+        return self.on_seen or self
 
     @cached_property
     def result(self) -> WinRate:
@@ -130,6 +132,30 @@ class Comparison:
         )
         return f"A gain of this size takes about {count(needed, 'evaluation prompt')} to confirm{groups}."
 
+    @property
+    def missed_loss(self) -> float:
+        """The largest fall of the mean reward within the interval of its change; 0 if the interval has none."""
+        means = np.array([(row.policy_reward, row.baseline_reward) for row in self.rows])
+        changes = means[:, 0] - means[:, 1]
+        _, low, high = bootstrap_mean(
+            changes, rng(self.seed, "gains"), num_resamples=self.num_resamples, confidence=self.confidence
+        )
+        bound = 1.0 if self.is_binary else float(np.ptp(means))
+        return max(0.0, -widened((low, high), changes, self.confidence, self.units, bound)[0])
+
+    @property
+    def failures_sentence(self) -> str:
+        """How many prompts failed for only one model; "" if none did."""
+        sides = {"the model": self.failed, "the baseline": self.baseline_failed}
+        parts = [f"{count(len(ids), 'prompt')} failed only for {side}" for side, ids in sides.items() if ids]
+        return f"{', and '.join(parts)}. A failure counts as the lowest reward." if parts else ""
+
+    def without_failures(self) -> Comparison:
+        """For the direction on the prompts that the model answered."""
+        kept = [place for place, row in enumerate(self.rows) if row.prompt_id not in self.failed]
+        units = self.units and [self.units[place] for place in kept]
+        return replace(self, rows=[self.rows[place] for place in kept], units=units, failed=())
+
     def is_significant(self, differences: np.ndarray, chance: float = 0.5, fraction: float = 1.0) -> bool:
         """Whether their sum is above 0 beyond sampling noise, at this `fraction` of the level."""
         level = fraction * (1 - self.confidence) / 2
@@ -167,23 +193,27 @@ def model_verdict(
     broken: Mapping[str, str],
     fallen: Sequence[str] = (),
     training: Comparison | None = None,
+    original_loss: str = "",
 ) -> ModelVerdict:
     """Better means a gain by the first comparison, no loss by any other measure, and no broken limit.
 
     Args:
         comparisons: see `deciding_comparisons`; none without an evaluation.
         broken: the limits that the model breaks.
-        fallen: the benchmarks with a significant drop.
+        fallen: a sentence for each benchmark with a significant drop.
         training: under the training reward. A second opinion may decide on the gain, but cannot hide its loss.
+        original_loss: a sentence on its loss against the original model, if it has one.
     """
     reasons: dict[str, str] = {}
     if fallen:
-        reasons[Rule.BENCHMARK_LOSS] = f"Benchmark {' and '.join(fallen)} fell."
+        reasons[Rule.BENCHMARK_LOSS] = " ".join(fallen)
+    if original_loss:
+        reasons[Rule.ORIGINAL_LOSS] = f"It loses to the original model. {original_loss}"
     for each in comparisons[1:]:
         for _, text in _losses(each) if each.rows else ():
             reasons[Rule.OPINION_LOSS] = f"Second opinion '{each.name}' finds a loss. {text}"
     if training is not None and training.rows and all(each is not training for each in comparisons):
-        for text in losses_of(training):
+        for text in losses_of(training).values():
             reasons[Rule.REWARD_LOSS] = f"The training reward finds a loss. {text}"
     if comparisons:
         reasons.update(_objections(comparisons[0]))
@@ -208,8 +238,11 @@ def _objections(comparison: Comparison) -> Iterator[tuple[Rule, str]]:
     if comparison.flat_reward is not None:
         yield Rule.FLAT, f"Every response of both models has the reward {rows[0].policy_reward:g}."
         return
+    if comparison.failed and comparison.without_failures().direction > comparison.direction:
+        failed = count(len(comparison.failed), "prompt")
+        yield Rule.FAILURES, f"{failed} failed for the model and not for the baseline, and count as losses."
     yield from _losses(comparison)
-    result, failed = comparison.result, comparison.num_failed
+    result = comparison.result
     if comparison.direction == 0:
         yield (
             Rule.NO_GAIN,
@@ -220,24 +253,14 @@ def _objections(comparison: Comparison) -> Iterator[tuple[Rule, str]]:
             Rule.LOWER_MEAN,
             f"The model wins more often than it loses, but its mean reward went {_means(result)}.",
         )
-    if comparison.direction > 0 and failed:
-        lowest = min(min(row.policy_reward, row.baseline_reward) for row in rows)
-        gains = np.append(comparison.gains, [lowest - result.baseline_reward] * failed)
-        leads = gains if comparison.has_mean_gain else np.append(comparison.leads, [-0.5] * failed)
-        if gains.sum() <= 0 or not comparison.is_significant(leads):
-            prompts = count(failed, "more prompt")
-            yield (
-                Rule.FAILURES,
-                f"{prompts} failed for it than for the baseline. As losses, they cancel its gain.",
-            )
     constant = comparison.constant
     if constant and not comparison.is_significant(unit_sums(constant.gains, constant.units), constant.chance):
         yield Rule.CONSTANT, f"The model does not clearly beat a constant answer. {constant.sentence}"
 
 
-def losses_of(comparison: Comparison) -> list[str]:
-    """A sentence for each significant loss."""
-    return [text for rule, text in _losses(comparison) if rule in LOSSES]
+def losses_of(comparison: Comparison) -> dict[str, str]:
+    """A sentence for each significant loss, by its rule."""
+    return {rule: text for rule, text in _losses(comparison) if rule in LOSSES}
 
 
 def _losses(comparison: Comparison) -> Iterator[tuple[Rule, str]]:

@@ -36,7 +36,7 @@ class WinRate:
         policy_tokens, baseline_tokens: mean response lengths in tokens, without thoughts.
         confidence: of the interval.
         num_resamples: bootstrap resamples.
-        num_decided: prompts on which one side is ahead; None in results of versions that did not count them.
+        num_decided: prompts on which one side is ahead; None in a stored result that lacks the count.
     """
 
     win_rate: float

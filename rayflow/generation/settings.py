@@ -20,6 +20,7 @@ from rayflow.engines.schema_support import key_order
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.generation.output import check_columns
 from rayflow.generation.plan import build_generation_plan
+from rayflow.migrate.generations import stored_generation
 from rayflow.models.resolve import NO_MODEL, check_model_folder, file_of, is_encoder_decoder, resolve_model
 from rayflow.pipeline.data_versions import with_data_versions
 from rayflow.pipeline.plans.stored import open_plan
@@ -29,9 +30,16 @@ from rayflow.pipeline.prompt_format import (
     prompt_format,
     read_prompt_format,
 )
-from rayflow.pipeline.rounds.history import say_result
+from rayflow.pipeline.result import (
+    harm_of,
+    has_earned_place,
+    keeps_start,
+    refuse_harmful,
+    say_result,
+    starting_model,
+)
 from rayflow.pipeline.rounds.weights import stored_model
-from rayflow.pipeline.run_dir import begun_configs, config_of, is_worse, job_of
+from rayflow.pipeline.run_dir import begun_configs, config_of, job_of
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.model.serving import required_pointer
 from rayflow.refresh.table.changes import stored_prompts
@@ -90,11 +98,18 @@ def _inherited(source: str, place: Place, console: Console) -> dict[str, Any]:
     model = place.absolute() if _is_of_run(place) else trained
     if model.parent.name != trained.parent.name:  # that of an earlier training in this run
         return _of_run(plan.config, str(model), root, _stored_format(str(model)) or format_of_run(plan))
-    stored_model(plan.artifacts["train"])
     say_result(root, console)
-    if plan.is_untrained or is_worse(plan.config.root):
-        what = "a copy of the starting model" if plan.is_untrained else "worse than the starting model"
-        console.print(f"[yellow]Warning:[/] the model of {verbatim(root)} is {what}.", soft_wrap=True)
+    if keeps_start(root):
+        return _of_run(plan.config, starting_model(plan.config), root, format_of_run(plan))
+    stored_model(plan.artifacts["train"])
+    if not _is_of_run(place):
+        refuse_harmful(root)
+    if plan.is_untrained or not has_earned_place(plan.config.root):
+        what = "worse than" if harm_of(plan.config.root) else "not clearly better than"
+        what = "a copy of" if plan.is_untrained else what
+        console.print(
+            f"[yellow]Warning:[/] the model of {verbatim(root)} is {what} the starting model.", soft_wrap=True
+        )
     if RefreshFolder.is_one(plan.config.root.parent):
         return _of_refresh(RefreshFolder.open(plan.config.root.parent), str(trained))
     return _of_run(plan.config, str(trained), root, format_of_run(plan))
@@ -143,8 +158,6 @@ def _refuse_code(settings: dict[str, Any], overrides: list[str]) -> None:
 def _of_run(run: RunConfig, model: str, place: Place, trained: dict[str, Any]) -> dict[str, Any]:
     """`trained` is the model's prompt format."""
     settings, engine = as_settings(run), run.policy_engine.model_dump(mode="json")
-    if engine.get("dtype") == "bfloat16" and run.began_before("0.7.0"):
-        del engine["dtype"]  # the default was stored like a setting
     return trained | {
         "model": model,
         "runs_dir": str(place.absolute().parent),
@@ -175,10 +188,7 @@ def _named(config: GenerateConfig) -> GenerateConfig:
     """By its content, so that the same command resumes and another table or model starts anew."""
     if config.name != _UNNAMED:
         return config
-    # Before 0.6.0, columns were always detected.
-    source = config.prompts.model_copy(update={"detect_columns": True})
-    earlier = _by_content(config.model_copy(update={"prompts": source}))
-    named = earlier if earlier.began_before("0.6.0") else _by_content(config)
+    named = stored_generation(config, _by_content) or _by_content(config)
     plan, outputs = build_generation_plan(named), config.sample.structured_outputs
     if outputs is not None and plan.artifacts["sample"].changes(plan.identities["sample"]):
         # The directory has the same schema with its keys in another order, which a fingerprint ignores.

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Any, Literal
 
 import numpy as np
 from pydantic import Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import EngineOptions, KindOptions, build
 from rayflow.core.rows import Prompt
 from rayflow.engines.base import SamplingOptions, engine_needs
@@ -37,7 +36,7 @@ class EngineJudge:
         model: str
         engine: EngineOptions = Field(default={"kind": "vllm"}, validate_default=True)
         chat: bool | Literal["auto"] = "auto"
-        template_kwargs: Annotated[dict[str, Any], Earlier(absent={})] = {}
+        template_kwargs: dict[str, Any] = {}
 
         def identity(self) -> dict[str, Any]:
             """What decides the result: of the engine what it says of itself."""

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Literal
 
 from pydantic import Field, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.losses.base import LossInputs
 
@@ -39,9 +38,9 @@ class SigmoidNorm:
 
         kind: str = "sigmoid_norm"
         gamma: float = Field(default=0.05, gt=0)
-        noise: Annotated[float, Earlier(absent=0.0)] = Field(default=0.0, ge=0, lt=0.5)
-        correct: Annotated[bool, Earlier(absent=False)] = False
-        label_temperature: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
+        noise: float = Field(default=0.0, ge=0, lt=0.5)
+        correct: bool = False
+        label_temperature: float | None = Field(default=None, gt=0)
 
         @model_validator(mode="after")
         def _go_together(self) -> SigmoidNorm.Config:

@@ -7,12 +7,9 @@ Source: LiPO, arXiv:2402.01878.
 
 from __future__ import annotations
 
-from typing import Annotated
-
 import numpy as np
 from pydantic import Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.pairing.base import Prefer
 from rayflow.pairing.labels import LabelOptions, label
 
@@ -28,7 +25,7 @@ class AllPairs:
         """
 
         kind: str = "all_pairs"
-        max_pairs: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
+        max_pairs: int | None = Field(default=None, gt=0)
 
     uses_rewards = False
     leaves_out = False

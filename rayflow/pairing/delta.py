@@ -14,7 +14,6 @@ from typing import Annotated
 import numpy as np
 from pydantic import BeforeValidator, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.pairing.base import Prefer, ResponseInfo
 
@@ -40,8 +39,8 @@ class Delta:
         """
 
         kind: str = "delta"
-        chosen: Annotated[_Names, Earlier(absent=[])] = ()
-        rejected: Annotated[_Names, Earlier(absent=[])] = ()
+        chosen: _Names = ()
+        rejected: _Names = ()
 
         @model_validator(mode="after")
         def _has_two_sides(self) -> Delta.Config:

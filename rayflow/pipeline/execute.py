@@ -39,6 +39,7 @@ from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, Step, WholeStage
 from rayflow.pipeline.stages.score import guard_advice
 from rayflow.pipeline.user_code.changes import CodeCheck, check_code, edits_since
+from rayflow.pipeline.verdict.decision import FILE as VERDICT
 from rayflow.runtime.signals import stoppable
 from rayflow.storage.artifact import Artifact, Manifest
 from rayflow.storage.paths import Place, delete
@@ -397,6 +398,8 @@ def make_way(plan: Plan, redo: Sequence[str]) -> None:
     for name in plan.stages:
         if name not in redo:
             plan.check_stored(name)
+    if redo:
+        (plan.config.root / VERDICT).unlink(missing_ok=True)
     for name in reversed(redo):  # killed in between, nothing is left that was made of what is gone
         plan.artifacts[name].set_aside()
 

@@ -57,11 +57,7 @@ def prompt_format(config: RunConfig, prompts: Iterable[Prompt]) -> dict[str, Any
     )
     sample = config.sample.model_dump(mode="json", include=_OF_SAMPLE)
     is_default = config.sample.max_tokens == type(config.sample)().max_tokens
-    if (
-        is_default
-        and config.source != "sampled"
-        and not (config.prompts.evaluation or config.began_before("0.6.0"))
-    ):
+    if is_default and config.source != "sampled" and not config.prompts.evaluation:
         del sample["max_tokens"]  # it has never limited a response
     expect = _answer_format(config, chain(first, prompts)).model_dump(mode="json")
     return {
@@ -78,7 +74,7 @@ def write_prompt_format(model: Place, settings: dict[str, Any]) -> None:
 
 def read_prompt_format(path: Place) -> dict[str, Any]:
     """Only the keys that `prompt_format` writes: a downloaded model must not choose an engine, a reward or a file."""
-    data = FORMAT.upgraded(read_json(path), path)
+    data = FORMAT.checked(read_json(path), path)
     blocks = {
         name: {k: v for k, v in data.get(name, {}).items() if k in keys} for name, keys in _BLOCKS.items()
     }

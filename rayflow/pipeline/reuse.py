@@ -7,13 +7,11 @@ without a model.
 from __future__ import annotations
 
 import re
-import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 
 from rich.console import Console
 
-from rayflow import __version__
 from rayflow.config import RunConfig, as_override
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.execute import make_way
@@ -21,11 +19,10 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.retry.patch import has_unfinished_retry
 from rayflow.pipeline.rounds.history import ROUND_NAME, read_history
-from rayflow.pipeline.run_dir import open_run, stored_config
+from rayflow.pipeline.run_dir import mark_run, open_run, stored_config
 from rayflow.pipeline.user_code.changes import IGNORE_ADVICE, CurrentCode, changes_in_words, check_code
 from rayflow.storage.artifact import COPYING, WHOLE_BY, Artifact, fingerprint
 from rayflow.storage.bucket.path import Bucket
-from rayflow.storage.files import write_json
 from rayflow.storage.paths import Place, copy, delete
 
 _PLACE = ("name=", "runs_dir=", "on_code_change=")
@@ -40,10 +37,8 @@ def share(source: Artifact, target: Artifact) -> None:
     """
     if target.exists:
         return
-    root, marker = target.folder.parent, target.folder.parent / "run.json"
-    root.mkdir(parents=True, exist_ok=True)
-    if not marker.exists():
-        write_json(marker, {"name": root.name, "created": time.time(), "version": __version__})
+    target.folder.parent.mkdir(parents=True, exist_ok=True)
+    mark_run(target.folder.parent)
     if isinstance(target.folder, Bucket):
         delete(target.folder, first=WHOLE_BY[::-1])
         (target.folder / COPYING).write_text(str(source.folder))

@@ -6,23 +6,19 @@ import difflib
 import re
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from typing import Any
 
 from rich.console import Console
 
 from rayflow import __version__
 from rayflow.config import Config, JobConfig, RunConfig, as_override, load_config, override
-from rayflow.config.interpret import former_readings
 from rayflow.config.job_kinds import RUN, JobKind
-from rayflow.config.load import kind_of_file, read_settings
-from rayflow.core.compatibility import former_defaults
-from rayflow.core.formatting import verbatim
+from rayflow.config.load import kind_of_file, overridden, read_settings
 from rayflow.errors import ArtifactError
-from rayflow.evaluation.verdict import Outcome
-from rayflow.models.resolve import DEMONSTRATION, DEMONSTRATION_ID
+from rayflow.migrate import door
+from rayflow.migrate.defaults import kept_settings
 from rayflow.pipeline.data_versions import with_data_versions
-from rayflow.pipeline.rated_models import raters_objection
 from rayflow.pipeline.rounds.history import ROUND_NAME, read_history, round_folders, round_name
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import PROBE, bucket_lock
@@ -55,6 +51,7 @@ def run_name(root: Place) -> str:
 
 def job_of(folder: Place) -> JobKind:
     """The kind of job whose folder this is; a run, where nothing says otherwise."""
+    door.migrate(folder)
     path = folder / "config.yaml"
     return kind_of_file(path) if path.exists() else RUN
 
@@ -70,11 +67,12 @@ def stored_config(folder: Place, schema: type[Config], overrides: Sequence[str] 
     Raises:
         ArtifactError: it holds none.
     """
+    door.migrate(folder)
     path = folder / "config.yaml"
     if not path.exists():
         if read_history(folder) is not None:
             raise ArtifactError(
-                f"{folder} holds rounds whose job's settings are not stored, as before rayflow 0.7.0. Name its YAML "
+                f"{folder} holds rounds whose job's settings are not stored. Name its YAML "
                 "file. After one `rayflow run` with that file, the directory is enough."
             )
         raise no_job(folder)
@@ -100,45 +98,19 @@ def keep_defaults(config: Config, console: Console, begun: Place | None = None) 
 
 def begun_configs(root: Place) -> list[Place]:
     """The stored configuration of a job's folder, or of each round that was begun; none of a new one."""
+    door.migrate(root)
     if (own := root / "config.yaml").exists():
         return [own]
     return [path for folder in round_folders(root) if (path := folder / "config.yaml").exists()]
 
 
-def kept_defaults(
-    config: JobConfig, begun: Place, console: Console, silent: Sequence[str] = ()
-) -> dict[str, Any]:
-    """Those settings, by dotted path; `begun` is the stored configuration. The caller explains the `silent` ones."""
-    stored = read_settings(begun)
-    kept = former_defaults(config, stored) | _local_demonstration(config.model_dump(mode="json"), stored)
-    for key, value in kept.items():
-        if key in silent or key.endswith(".reader_version"):  # every source of every older job has that
-            continue
-        console.print(
-            f"[yellow]{key} stays {verbatim(value)}[/], the default of the rayflow version that started "
-            f"{verbatim(config.name)}. Another value needs a new name.",
-            soft_wrap=True,
-        )
-    as_read = former_readings(config.model_dump(mode="json"), stored)
-    for key, value in as_read.items():
-        console.print(
-            f"[yellow]{key} stays {verbatim(repr(value))}[/], as it was read when {verbatim(config.name)} was "
-            "started. To use the current reading, give the job a new name.",
-            soft_wrap=True,
-        )
-    return kept | as_read
-
-
-def _local_demonstration(today: Any, stored: Any, path: str = "") -> dict[str, Any]:
-    """The settings in which a stored run has a local copy of the demonstration's model, and `today` its Hub id.
-
-    The shipped configurations named that directory before 0.3.0, and its weights are not the Hub's.
-    """
-    if isinstance(today, dict) and isinstance(stored, dict):
-        inner = (_local_demonstration(today[key], stored.get(key), f"{path}{key}.") for key in today)
-        return {key: value for each in inner for key, value in each.items()}
-    is_local = isinstance(stored, str) and stored.endswith(f"/rayflow/models/{DEMONSTRATION}")
-    return {path[:-1]: stored} if is_local and today == DEMONSTRATION_ID else {}
+def kept_defaults(config: JobConfig, begun: Place, console: Console) -> dict[str, Any]:
+    """Those settings, by dotted path; `begun` is the stored configuration."""
+    door.migrate(begun.parent)
+    kept = kept_settings(config, read_settings(begun))
+    for note in kept.notes:
+        console.print(note, style="yellow", markup=False, soft_wrap=True)
+    return kept.settings
 
 
 def no_job(folder: Place) -> ArtifactError:
@@ -166,15 +138,20 @@ def config_of(given: Place, overrides: Sequence[str], schema: type[Config]) -> C
         ConfigError: it cannot be used.
         ArtifactError: a folder of no job.
     """
-    if given.is_dir():
-        return stored_config(given, schema, overrides)
-    return load_config(given, list(overrides), schema)
+    if not given.is_dir():
+        return load_config(given, list(overrides), schema)
+    stored = read_settings(path).get("prompts") if (path := given / "config.yaml").is_file() else None
+    if stored and names_other_file(overrides, ["prompts", "evaluation"], stored.get("evaluation")):
+        overrides = ["prompts.evaluation.hash_range=null", "prompts.evaluation.limit=null", *overrides]
+    return stored_config(given, schema, overrides)
 
 
-def stored_choice(folder: Place) -> dict[str, Any]:
-    """A run's verdict, as its last report gave it; empty before training."""
-    path = folder / "summary.json"
-    return (read_json(path).get("choice") or {}) if path.exists() else {}
+def names_other_file(overrides: Sequence[str], keys: Sequence[str], stored: dict[str, Any] | None) -> bool:
+    """Whether overrides replace a stored dataset. Its split and its limit must not thin out the new one."""
+    source: Any = overridden({}, [each for each in overrides if each.startswith(keys[0])])
+    for key in keys:
+        source = source.get(key) if isinstance(source, dict) else None
+    return bool(stored and isinstance(source, dict) and source.get("path", stored["path"]) != stored["path"])
 
 
 def first_round_config(run: Place) -> RunConfig | None:
@@ -182,20 +159,6 @@ def first_round_config(run: Place) -> RunConfig | None:
     first = run.parent / round_name(1)
     is_round = ROUND_NAME.fullmatch(run.name) and (first / "config.yaml").exists()
     return stored_config(first, RunConfig) if is_round else None
-
-
-def harm_of(run: Place) -> str:
-    """The damage that a round's model does, by its job's comparison; "" for any other run."""
-    number = ROUND_NAME.fullmatch(run.name)
-    history = read_history(run.parent) if number else None
-    result = history.results.get(int(number[1])) if number and history else None
-    return result.harm if result else ""
-
-
-def is_worse(run: Place) -> bool:
-    """Whether a run's model is known to do harm: by its verdict, by the comparison of its rounds, or by raters."""
-    is_rated_worse = any(raters_objection(str(model)) for model in run.glob("*-train/model"))
-    return stored_choice(run).get("verdict") == Outcome.WORSE or bool(harm_of(run)) or is_rated_worse
 
 
 def _is_just_begun(root: Place) -> bool:
@@ -209,9 +172,19 @@ def store_config(config: JobConfig) -> None:
         pending.write_text(config.to_yaml(), encoding="utf-8")
 
 
-def locked(root: Place) -> AbstractContextManager[None]:
+@contextmanager
+def locked(root: Place) -> Iterator[None]:
     """The lock of a directory that exists, on a disk or in a bucket."""
-    return bucket_lock(root) if isinstance(root, Bucket) else folder_lock(root)
+    with bucket_lock(root) if isinstance(root, Bucket) else folder_lock(root):
+        door.migrate(root, is_own=True)
+        yield
+
+
+def mark_run(root: Place) -> None:
+    """Write `run.json`, by which a run is known, unless it is there."""
+    if not (marker := root / "run.json").exists():
+        facts = {"name": root.name, "created": time.time(), "version": __version__}
+        write_json(marker, facts | {"format": door.RUN.number})
 
 
 @contextmanager
@@ -231,7 +204,6 @@ def open_run(config: JobConfig) -> Iterator[Place]:
     with writing(root):
         root.mkdir(parents=True, exist_ok=True)
     with locked(root):
-        if not marker.exists():
-            write_json(marker, {"name": config.name, "created": time.time(), "version": __version__})
+        mark_run(root)
         read_json(marker)
         yield root

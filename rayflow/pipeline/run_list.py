@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from rayflow.errors import ArtifactError, ConfigError
-from rayflow.pipeline.progress.status_owner import is_table
 from rayflow.pipeline.run_dir import job_of
 from rayflow.pipeline.status import read_status
+from rayflow.storage.owner import is_table
 from rayflow.storage.paths import Place, names_in
 
 

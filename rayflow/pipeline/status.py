@@ -9,12 +9,15 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal
 
 from rayflow.errors import ArtifactError, RayflowError
+from rayflow.migrate.door import migrate
 from rayflow.pipeline.progress.status_file import StageStatus, read_lost_nodes, read_progress
-from rayflow.pipeline.progress.status_owner import Owner, is_table, owner_of
+from rayflow.pipeline.result import result_note
 from rayflow.pipeline.rounds.history import FILE as ROUNDS
-from rayflow.pipeline.rounds.history import read_history, result_note, round_folders
+from rayflow.pipeline.rounds.history import read_history, round_folders
+from rayflow.storage import overlay
 from rayflow.storage.artifact import NUM_OTHER_SPLIT, Artifact, read_stored
 from rayflow.storage.files import read_json
+from rayflow.storage.owner import Owner, is_table, owner_of
 from rayflow.storage.paths import Place, as_place
 
 State = Literal["running", "finished", "stopped", "killed"]
@@ -88,23 +91,17 @@ def read_status(directory: Place | str, planned: bool = False) -> Status:
         ArtifactError: it is no job's directory.
     """
     root = as_place(directory)
+    migrate(root)
     if is_table(root):
         owner = owner_of(root)
         return _of_parts(root, owner, _IN_TABLE, owner.state == "released" and _is_night_done(root, owner))
-    if (root / ROUNDS).is_file():
+    if overlay.is_file(root / ROUNDS):
         return _of_rounds(root, planned)
     if (root / "run.json").is_file():
         if (root / "study.json").is_file() or any(root.glob("*/run.json")):
             is_reported = _is_reported(root / "study.json", root.glob("rows/*/*/.lock"))
             return _of_parts(root, owner_of(root), _IN_STUDY, is_reported)
         return _of_run(root, owner_of(root), planned)
-    if rounds := [path.parent for path in root.glob("round-*/run.json")]:
-        last = _latest(rounds)
-        status = replace(_of_run(last, owner_of(last), planned), directory=str(root), part=last.name)
-        is_early = status.state == "finished" and not _is_reported(
-            root / _SUMMARY, last.glob("*/manifest.json")
-        )
-        return replace(status, state="stopped") if is_early else status
     from rayflow.pipeline.run_dir import no_job
 
     raise no_job(root)
@@ -128,6 +125,8 @@ def _of_rounds(root: Place, planned: bool) -> Status:
     assert history is not None
     runs = [run for run in round_folders(root) if (run / "run.json").is_file()]
     last = _of_run(_latest(runs), owner_of(_latest(runs)), planned) if runs else Status("", "stopped")
+    if runs and owner.started is None:  # only its rounds have been locked
+        owner = owner_of(_latest(runs))
     notes = (*last.notes, result_note(root), history.stop.text if history.stop else "")
     status = _status(root, owner, history.stop is not None, last.stages, tuple(filter(None, notes)))
     return replace(status, part=last.directory.rpartition("/")[2])

@@ -145,7 +145,7 @@ class _Shard:
         stage, source = _SOURCES[name]
         if name == "candidate":
             return pa.array(self._places, pa.int32())
-        if source not in self._stages[stage].column_names:  # a shard of an earlier version has no origins
+        if source not in self._stages[stage].column_names:  # a stored shard may have no origins
             return pa.nulls(len(self.rows), pa.string())
         values = _array(self._stages[stage], source)
         if source.startswith("origin") and len(values.values) != len(self.rows):

@@ -33,14 +33,14 @@ def has_changed(config: RefreshConfig, folder: RefreshFolder, day: str) -> bool:
     record = folder.day_record(day)
     if not record or (config.refresh.missing == "drop" and day != folder.last_day):
         return False
-    # Before 0.7.0, a Delta table was stamped by its directory.
+    # A record without `by_log` has stamped a Delta table by its directory.
     if (files := _data(config, day, by_log="by_log" in record)) is None:
         return False
     if "digest" in record:
         return _stat(files) != record["stat"] and _digest(files) != record["digest"]
     if "size" not in record:
         return False
-    # Before 0.6.0, a record had only the size of the training data.
+    # This record has only the size of the training data.
     stats = [
         each.stat()
         for each in _daily_data(config.prompts.train, for_date(config, day).prompts.train, by_log=False) or ()

@@ -25,7 +25,7 @@ from rayflow.storage.files import write_json
 from rayflow.storage.paths import Place, delete, names_in
 
 _PROMPT_COLUMNS = schema_of(Prompt).names
-_OF_RUN = ("config.yaml", "run.json", "summary.json", "removed.json", "rounds.json", ERASED)
+_OF_RUN = ("config.yaml", "run.json", "summary.json", "verdict.json", "removed.json", "rounds.json", ERASED)
 _OF_TRAIN_STAGE = ("model", "stage.json", "manifest.json", "metrics.jsonl")
 _OF_ATTEMPT = ("run", "rescore", "dropped.jsonl", "report.html")
 

@@ -48,7 +48,9 @@ def print_dry_run(work: Refresh, pointer: Pointer | None, console: Console) -> N
     settings = work.checked_code(work.settings()).settings
     with tempfile.TemporaryDirectory() as scratch:
         attempt = Attempt(Path(scratch))
-        Changes(config, recipe_of(settings), work.base(), work.request, attempt.folder).write({}, {})
+        Changes(
+            config, recipe_of(settings, work.folder.fingerprints), work.base(), work.request, attempt.folder
+        ).write({}, {})
         console.print(sentence(attempt.counts), highlight=False)
         found = []
         if attempt.num_todo:

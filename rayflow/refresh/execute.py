@@ -276,7 +276,7 @@ class Refresh:
         """
         code = CodeRevisions.of(self.folder.root, settings, self.config.on_code_change)
         if self._retry_failed and (version := self.folder.day(self._date)) is not None:
-            self._check_retry(version, recipe_of(code.settings))
+            self._check_retry(version, recipe_of(code.settings, self.folder.fingerprints))
         if told := code.checked():
             self._say(told)
         return code

@@ -32,6 +32,7 @@ from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal
 
 from rayflow.errors import ArtifactError
+from rayflow.migrate.door import TABLE, migrate
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import PROBE, probe
 from rayflow.storage.files import create_json, numbers, read_json, replacing, write_json
@@ -39,7 +40,7 @@ from rayflow.storage.paths import Place, as_place, names_in
 from rayflow.storage.versions import Format
 
 FORMAT = Format("a preference table", 1)
-"""Of `refresh.json` and of the versions' records; a step takes the content of either."""
+"""Of the versions' records."""
 _MARK = "refresh.json"
 
 State = Literal["current", "promoted", "held_back", "rolled_back", "discarded"]
@@ -60,7 +61,7 @@ class VersionRecord:
         verdicts: the gate's checks (see `gate.Verdict`).
         baseline: the promoted version it was compared with; None for the first one.
         passed: whether every check passed.
-        settings: what each part of the recipe was made of, by its name; empty in records of older versions.
+        settings: what each part of the recipe was made of, by its name.
         removed: Unix time at which retention removed its data; None while it is readable.
         operation: "rollback", "discard" or "deletion" if an operator made it; None if a refresh did.
         restores: of a rollback, the version whose rows it has.
@@ -117,7 +118,8 @@ class RefreshFolder:
         path = as_place(path).absolute()
         for root in (path, path.parent):
             if (root / _MARK).exists():
-                FORMAT.upgraded(read_json(root / _MARK), root / _MARK)
+                migrate(root)
+                read_json(root / _MARK)
                 return cls(root)
         raise ArtifactError(f"{path} holds no preference table of `rayflow refresh`: it has no {_MARK}.")
 
@@ -148,16 +150,14 @@ class RefreshFolder:
             probe(self.root)
         if not (self.root / _MARK).exists():
             self.root.mkdir(parents=True, exist_ok=True)
-            create_json(self.root / _MARK, {"name": name, "created": time.time(), "format": FORMAT.number})
+            create_json(self.root / _MARK, {"name": name, "created": time.time(), "format": TABLE.number})
         for folder in (self.versions, self.promotions, self.days, self.lease, self.attempts):
             folder.mkdir(exist_ok=True)
 
     @property
     def last_config(self) -> Place | None:
-        """The configuration of the last attempt; None before the first. Earlier rayflows stored only its run's."""
-        found = (
-            path for name in ("config.yaml", "run/config.yaml") for path in self.attempts.glob(f"*/{name}")
-        )
+        """The configuration of the last attempt; None before the first."""
+        found: list[Place] = [*self.attempts.glob("*/config.yaml")]
         return max(found, key=lambda path: (path.stat().st_mtime_ns, str(path)), default=None)
 
     def groups(self, version: int, selection: str = "") -> Place:
@@ -186,6 +186,11 @@ class RefreshFolder:
         """The refresh's name."""
         return str(read_json(self.root / _MARK)["name"])
 
+    @property
+    def fingerprints(self) -> dict[str, str]:
+        """By the fingerprint of a recipe's part, the other one that this table's rows have for the same settings."""
+        return read_json(self.root / _MARK).get("fingerprints", {}) if (self.root / _MARK).exists() else {}
+
     def records(self) -> list[VersionRecord]:
         """Every version that has been judged, oldest first."""
         return [self.record(version) for version in _numbers(self.versions)]
@@ -200,7 +205,7 @@ class RefreshFolder:
         if not path.exists():
             known = ", ".join(map(str, _numbers(self.versions))) or "none yet"
             raise ArtifactError(f"{self.root} has no version {version}. Versions: {known}.")
-        return VersionRecord(**FORMAT.upgraded(read_json(path), path))
+        return VersionRecord(**FORMAT.checked(read_json(path), path))
 
     def write_record(self, record: VersionRecord) -> None:
         """Store what is known of a version; a later verdict on the same version replaces it."""

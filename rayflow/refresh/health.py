@@ -9,15 +9,16 @@ from rayflow.refresh.history import Entry, Health
 
 
 def service_warning(entry: Entry) -> str:
-    """Of a served model that is worse than model 0, as after a new reward has exposed it; "" otherwise."""
+    """Of a served model that is worse than model 0, and that the night has not rolled back; "" otherwise."""
     standing = entry.model.served_standing if entry.model else None
-    if standing is None or not standing.is_worse:
+    if standing is None or not standing.is_worse or entry.rolled_back:
         return ""
-    return (
+    finding = (
         f"Model {entry.model_version_in_service} is in service, and is worse than model 0: it wins "
-        f"{percent(standing.win_rate)} ({percent(standing.low)} to {percent(standing.high)}) of tonight's comparisons. "
-        "Read its responses. `rayflow table DIRECTORY --rollback-model --version 0` returns to model 0."
+        f"{percent(standing.win_rate)} ({percent(standing.low)} to {percent(standing.high)}) of tonight's comparisons."
     )
+    advice = "Read its responses. `rayflow table DIRECTORY --rollback-model --version 0` returns to model 0."
+    return " ".join(filter(None, (finding, standing.clear_loss, advice)))
 
 
 def ratings_warnings(entry: Entry) -> list[str]:
@@ -26,7 +27,7 @@ def ratings_warnings(entry: Entry) -> list[str]:
     if entry.reward and entry.reward["fall"] and not entry.reward["digest"]:
         found.append(f"{entry.reward['fall']} Read the responses, and retrain or correct the reward.")
     if entry.model_in_service and (objection := raters_objection(entry.model_in_service)):
-        found.append(f"{objection} It is in service: see `rayflow table --rollback-model`.")
+        found.append(f"{objection} It is in service, and there is no earlier model to return to.")
     return found
 
 
@@ -35,7 +36,7 @@ def health_of(entry: Entry, stalled_after: int | None) -> Health:
     table, model = entry.table, entry.model
     if (table is not None and table.status == "held_back") or (model is not None and model.status == "worse"):
         return "problem"
-    if service_warning(entry) or ratings_warnings(entry):
+    if entry.rolled_back or service_warning(entry) or ratings_warnings(entry):
         return "problem"
     if stalled_after is not None and entry.num_held_back >= stalled_after:
         return "stalled"

@@ -14,6 +14,8 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any, Literal, TypeVar
 
 from rayflow.errors import STORAGE_ERRORS
+from rayflow.migrate.door import migrate
+from rayflow.pipeline.verdict.decision import BenchmarkChange
 from rayflow.refresh.folder import RefreshFolder, VersionRecord
 from rayflow.refresh.model.serving import read_pointer
 from rayflow.runtime.processes import is_alive, is_gone, this_process
@@ -76,17 +78,6 @@ class TableResult:
 
 
 @dataclass(frozen=True, kw_only=True)
-class BenchmarkChange:
-    """Accuracy of the baseline and of the new model, and the interval of their difference. All are fractions."""
-
-    name: str
-    baseline: float
-    policy: float
-    low: float
-    high: float
-
-
-@dataclass(frozen=True, kw_only=True)
 class TrainingResult:
     """How a night's model was trained. The next night's settings follow from it.
 
@@ -99,7 +90,8 @@ class TrainingResult:
         drift: at that rate, before the update was scaled down.
         failed: the rules and limits for which the gate held the model back.
         base: the configuration's `model` on that night.
-        served: the model that it was compared with; None in a record from before 0.7.0.
+        served: the model that it was compared with; None if that was not recorded.
+        change: the pointer's `change` at that time.
         continued: the held-back model that it began with; None if that was the served model or the base.
     """
 
@@ -114,17 +106,23 @@ class TrainingResult:
     failed: list[str] = field(default_factory=list)
     base: str | None = None
     served: int | None = None
+    change: int | None = None
     continued: int | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
 class Standing:
-    """A model's win rate against model 0, with its interval, and whether any measure shows a significant loss."""
+    """A model's win rate against model 0, with its interval, and whether any measure shows a significant loss.
+
+    Attributes:
+        clear_loss: sentences on its losses over all prompts or on a benchmark, unless `refresh.promote` allows them.
+    """
 
     win_rate: float
     low: float
     high: float
     is_worse: bool = False
+    clear_loss: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -201,6 +199,7 @@ class Entry:
         warnings: what deserves attention although the night went on.
         table, model: what the night made; None where it did not get that far, or does not train.
         reward: the fields of the night's `RewardCheck`, with its `sentences`; None without new ratings.
+        rolled_back: why the night took the model in service back; "" if it did not.
         deploy: how the deploy hook ended; None if it was not run.
         table_in_service: the version that readers got when it ended.
         model_in_service: the model that the pointer named then; None without `refresh.promote`.
@@ -225,6 +224,7 @@ class Entry:
     table: TableResult | None = None
     model: ModelResult | None = None
     reward: dict[str, Any] | None = None
+    rolled_back: str = ""
     deploy: Literal["deployed", "failed"] | None = None
     table_in_service: int | None = None
     model_in_service: str | None = None
@@ -259,17 +259,11 @@ class Entry:
 
 
 def entries(folder: RefreshFolder, last: int | None = None) -> list[Entry]:
-    """The history, oldest first; with `last`, only that many of the newest entries.
-
-    Versions from before a table had a history come first, as entries with the number 0.
-    """
+    """The history, oldest first; with `last`, only that many of the newest entries."""
+    migrate(folder.root)
     known = sorted(numbers(folder.history))
     chosen = known if last is None else known[max(0, len(known) - last) :]
-    stored = [_as_it_is(each) for each in ahead(lambda n: _read(folder, n), chosen, width_of(folder.root))]
-    if len(chosen) < len(known):
-        return stored
-    found = [*_before(folder, stored[0].started if stored else time.time()), *stored]
-    return found if last is None else found[max(0, len(found) - last) :]
+    return [_as_it_is(each) for each in ahead(lambda n: _read(folder, n), chosen, width_of(folder.root))]
 
 
 def killed_nights(folder: RefreshFolder, last: int = 50) -> list[Entry]:
@@ -366,33 +360,9 @@ def _as_it_is(entry: Entry) -> Entry:
     return replace(entry, status="killed", health="problem", finished=entry.heartbeat, reasons=(reason,))
 
 
-def _before(folder: RefreshFolder, first: float) -> Iterator[Entry]:
-    """The nights before the time `first`, as far as the records of their versions tell."""
-    promoted, in_service = folder.promoted(), None
-    for record in folder.records():
-        if record.created >= first:
-            return
-        if record.operation is not None:
-            continue
-        status: Literal["promoted", "held_back"] = "promoted" if record.passed else "held_back"
-        in_service = record.version if record.version in promoted else in_service
-        yield Entry(
-            date=record.date,
-            status=status,
-            phase="table",
-            started=record.created,
-            finished=record.created,
-            exit_code=0 if record.passed else 3,
-            reasons=tuple(record.reasons),
-            table=TableResult.of(record, status),
-            table_in_service=in_service,
-            owner={},
-        )
-
-
 def _read(folder: RefreshFolder, number: int) -> Entry:
     path = _path(folder, number)
-    data = FORMAT.upgraded(read_json(path), path)
+    data = FORMAT.checked(read_json(path), path)
     data |= {name: tuple(data[name]) for name in ("reasons", "warnings")}
     data["table"] = data["table"] and _record(TableResult, data["table"])
     data["model"] = data["model"] and ModelResult.from_dict(data["model"])

@@ -14,12 +14,17 @@ from typing import Any
 
 from rich.console import Console
 
+from rayflow.config import override
 from rayflow.config.refresh import PromoteOptions, RefreshConfig, checked_date
 from rayflow.core import formatting as words
 from rayflow.errors import STORAGE_ERRORS, BucketError, BudgetError, BusyError, ConfigError, RayflowError
+from rayflow.migrate.door import migrate
+from rayflow.models.resolve import check_model_folder
 from rayflow.pipeline.checks.cluster_gpus import ask_cluster
 from rayflow.pipeline.data_versions import with_data_versions
+from rayflow.pipeline.held_out_reading import with_training_reading
 from rayflow.pipeline.rated_models import raters_objection
+from rayflow.pipeline.run_dir import kept_defaults
 from rayflow.redaction import hide
 from rayflow.refresh import history
 from rayflow.refresh.announce import announce, announced_night
@@ -31,6 +36,7 @@ from rayflow.refresh.health import health_of, ratings_warnings, service_warning
 from rayflow.refresh.history import Entry, ModelResult, Recorder, Status, TableResult, in_service
 from rayflow.refresh.model.deploy import DeployError, check_hook, deploy, read_deployment, store_deployment
 from rayflow.refresh.model.gate import ModelRecord, read_model, store_model
+from rayflow.refresh.model.rollback import due_rollback
 from rayflow.refresh.model.serving import (
     Pointer,
     is_stored,
@@ -47,7 +53,6 @@ from rayflow.refresh.report.text import health_text
 from rayflow.refresh.retention import clean_models, is_model_removed, is_run_gone
 from rayflow.refresh.reward.feedback import FeedbackStep
 from rayflow.refresh.reward.serving import read_checks, with_served_reward
-from rayflow.refresh.stored_defaults import with_stored_defaults
 from rayflow.refresh.table.held_out import with_held_out_pool
 from rayflow.runtime.signals import exit_code, stoppable
 from rayflow.storage.lease import Lease
@@ -128,8 +133,9 @@ class Night:
 
     def _run(self) -> None:
         folder = self._folder
-        if begun := folder.last_config:
-            self._config = with_stored_defaults(self._config, begun, self._console)
+        migrate(folder.root)
+        if (begun := folder.last_config) and (kept := kept_defaults(self._config, begun, self._console)):
+            self._config = override(self._config, kept)
         self._config = with_data_versions(with_trained_model(self._config, self._warn), None, self._console)
         config, promote = self._config, self._config.refresh.promote
         self._console.print(f"[bold]{config.name}, {self._date}[/]  {words.verbatim(config.root)}")
@@ -146,10 +152,13 @@ class Night:
             self._recorder.update(status="dry_run", exit_code=0, finished=time.time())
             return
         if promote is not None and pointer is not None:
+            if self._roll_back(pointer):
+                pointer = pointer_for(folder, config.model)
             pointer = self._settle_service(promote, pointer)
         version = self._refresh_table(self._refresh(pointer))
         if version is not None and promote is not None:
             self._train_and_promote(promote)
+            self._roll_back(required_pointer(folder), deploys=True)
         elif version is not None and config.refresh.train:
             self._train(version)
         if self._recorder.is_started:
@@ -262,7 +271,9 @@ class Night:
 
     def _config_of(self, version: int) -> RefreshConfig:
         """By the version's own day, so that a later night resumes its training with the same held-out prompts."""
-        config = config_of_day(self._config, self._folder.record(version).date or self._date)
+        config = with_training_reading(
+            config_of_day(self._config, self._folder.record(version).date or self._date)
+        )
         return with_held_out_pool(config, self._folder, version) if self._config.pools_held_out else config
 
     def _has_no_rows(self, training: Training) -> bool:
@@ -361,6 +372,30 @@ class Night:
             f"[green]Promoted[/] model {version}: {words.verbatim(pointer.model)}", soft_wrap=True
         )
         self._deploy(pointer)
+
+    def _roll_back(self, pointer: Pointer, deploys: bool = False) -> bool:
+        """Take a model out of service that is clearly worse. Returns whether there was one."""
+        folder = self._folder
+        if due_rollback(folder, pointer) is None:
+            return False
+        self._enter("promotion")
+        with self._serving("a rollback") as serving:
+            before = required_pointer(folder)
+            if (rollback := due_rollback(folder, before)) is not None:  # a person may have been faster
+                message = (
+                    f"Rolled back from model {before.version} to model {rollback.model.version}. {rollback.reason} New "
+                    f"models wait until `rayflow table {shlex.quote(str(folder.root))} --promote-model --version N` "
+                    "names one."
+                )
+                check_model_folder(rollback.model.location(folder))
+                serving.check()
+                pointer = put_in_service(folder, before, rollback.model, "rollback")
+                self._recorder.update(rolled_back=message, **in_service(folder))
+                self._warn(message)
+                self._add_warnings(message)
+                if deploys:
+                    self._deploy(pointer)
+        return True
 
     def _was_discard_since(self, version: int) -> bool:
         return any(

@@ -131,7 +131,7 @@ def discard_version(path: Location, version: int | None, console: Console = _QUI
         attempt = table.attempt_of(version) or record.attempt
         ids = set(Attempt(folder.attempts / attempt).pending())
         ids |= _ids(table, version, attempt) if table.readable(version) else set()
-        # Earlier releases carried the rows of a held-back version into promoted ones.
+        # A stored table may have carried the rows of a held-back version into promoted ones.
         in_service = set() if folder.latest is None else _ids(table, folder.latest, attempt)
         ids |= in_service
         parent = lineage[lineage.index(version) - 1] if version in lineage else record.baseline

@@ -10,7 +10,8 @@ from typing import Any
 from rayflow.config.refresh import RefreshConfig, RetentionOptions
 from rayflow.errors import ModelError
 from rayflow.models.resolve import base_of, resolve_model
-from rayflow.pipeline.rounds.history import result_run
+from rayflow.pipeline.result import result_run
+from rayflow.pipeline.verdict.decision import FILE as VERDICT
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.model.deploy import read_deployment
 from rayflow.refresh.model.serving import Pointer, read_pointer
@@ -29,7 +30,7 @@ NUM_CONTINUED = 2
 _REMOVED = "removed.json"
 ERASED = "erased.json"
 """Marks a training run of which a deletion of rows has left only the model."""
-_STAYING = (_REMOVED, "report.html", "summary.json")
+_STAYING = (_REMOVED, "report.html", "summary.json", VERDICT)
 
 
 def versions_to_keep(

@@ -12,6 +12,7 @@ from rayflow.config.benchmarks import BenchmarkOptions
 from rayflow.core import formatting as words
 from rayflow.evaluation.benchmarks import Difference
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.plans.benchmarks import result_name
 from rayflow.pipeline.stages.benchmark import BenchmarkResult, BenchmarkStage
 from rayflow.report.page import Card, data_name, title_of
 from rayflow.rewards.verifiers.base import VerifierOptions
@@ -165,7 +166,7 @@ def benchmark_sections(plan: Plan) -> tuple[BenchmarkSection, ...]:
     """The benchmarks of a run or an evaluation, in the order of its configuration."""
     sections = []
     for name, stage in plan.stages.items():
-        if isinstance(stage, BenchmarkStage):
+        if isinstance(stage, BenchmarkStage) and name == result_name(stage.options.name):
             artifact, result = plan.artifacts[name], None
             if artifact.committed:
                 result = TypeAdapter(BenchmarkResult).validate_python(artifact.manifest().extra["benchmark"])

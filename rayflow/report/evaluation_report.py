@@ -25,6 +25,8 @@ from rayflow.pipeline.stages.measure import (
     judge_verdicts,
     judged_rows,
 )
+from rayflow.pipeline.verdict.of_plan import verdict_of
+from rayflow.pipeline.verdict.record import StoredVerdict
 from rayflow.report.benchmarks import (
     BenchmarkSection,
     benchmark_cards,
@@ -36,7 +38,6 @@ from rayflow.report.benchmarks import (
 )
 from rayflow.report.charts import Figure, Layer, overlaid
 from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
-from rayflow.report.evaluation_verdict import EvaluationVerdict, evaluation_verdict
 from rayflow.report.page import (
     Card,
     JobReport,
@@ -52,6 +53,7 @@ from rayflow.report.page import (
     write_page,
 )
 from rayflow.report.samples import NUM_SAMPLES, SamplesSection, samples_section
+from rayflow.report.verdict import choice_summary, evaluation_lines
 from rayflow.report.win_rate import (
     LENGTH_WARNING,
     cut_share,
@@ -136,7 +138,7 @@ class EvaluationReport(JobReport):
     benchmark_baseline: str = ""
     collapse: Collapse | None = None
     criteria: tuple[CriteriaSection, ...] = ()
-    verdict: EvaluationVerdict | None = None
+    verdict: StoredVerdict | None = None
 
 
 def write_evaluation(data: EvaluationReport, folder: Place) -> Place:
@@ -160,7 +162,7 @@ def content(data: EvaluationReport) -> dict[str, Any]:
     own = {name: getattr(data, name) for name in names}
     own["benchmarks"] = benchmarks_summary(data.benchmarks)
     own["criteria"] = criteria_summary(data.criteria)
-    own["choice"] = data.verdict and data.verdict.summary()
+    own["choice"] = data.verdict and choice_summary(data.verdict)
     own["collapse"] = data.collapse and data.collapse.summary()
     own["judge_agreement"] = {name: asdict(each) for name, each in data.agreements.items()}
     for side, thoughts in (("policy", data.policy_thoughts), ("baseline", data.baseline_thoughts)):
@@ -186,7 +188,7 @@ def page(data: EvaluationReport) -> str:
 def lead(data: EvaluationReport) -> str:
     """The result in one or two sentences, and one for each benchmark."""
     benchmarks = benchmarks_lead(data.benchmarks)
-    lines = list(data.verdict.lines()) if data.verdict else []
+    lines = list(evaluation_lines(data.verdict)) if data.verdict else []
     compared = "\n".join([*lines[:1], _win_rate_lead(data), *lines[1:]])
     if not benchmarks:
         return compared
@@ -200,9 +202,9 @@ def _win_rate_lead(data: EvaluationReport) -> str:
         return "The two sides have not been compared yet."
     percent = words.percent
     if found.rewards:
-        deciding = data.verdict.comparison if data.verdict else None
+        deciding = data.verdict.deciding if data.verdict else None
         name = deciding.name if deciding else next(iter(found.rewards))
-        won = deciding.result if deciding and deciding.rows else found.rewards[name].win_rate
+        won = deciding or found.rewards[name].win_rate
         what = f"of comparisons with {words.the(data.baseline)} by the reward '{name}'"
         prompts, confidence = won.num_prompts, won.confidence
     else:
@@ -293,7 +295,7 @@ def collect(plan: Plan) -> EvaluationReport:
         prompts=data_name(config.prompts) if config.prompts else "",
         sampling=_sampling(config) if config.prompts else "",
         benchmarks=benchmarks,
-        verdict=evaluation_verdict(plan, first, benchmarks) if first else None,
+        verdict=verdict_of(plan),
         criteria=criteria_sections(plan),
         benchmark_baseline=baseline if config.baseline.samples else "SFT policy",
         rewards={name: title_of(reward) for name, reward in config.rewards.items()},

@@ -64,6 +64,11 @@ class Gain:
     turned_right: float | None = None
     turned_wrong: float | None = None
 
+    @property
+    def is_loss(self) -> bool:
+        """Whether more responses turned wrong than right."""
+        return (self.turned_wrong or 0) > (self.turned_right or 0)
+
 
 @dataclass(frozen=True)
 class GainsSection:
@@ -73,7 +78,8 @@ class GainsSection:
         total: all held-out prompts; None before the evaluation, or without a verifier.
         tasks: each task's; none with one reward.
         reasons: for "candidates", "before" and "after", as far as they are scored: responses by reason, "" for none.
-        example: a response that was wrong beside one that is right and on topic; None without such a pair.
+        example: a response that was wrong beside one that is right and on topic, or the reverse if more responses
+            turned wrong than right; None without such a pair.
         example_fraction: the fraction of response pairs that changed in this way.
     """
 
@@ -132,7 +138,8 @@ def checked_gains(
     config: RunConfig, pairs: Sequence[Pair], guards: Guards | None, reward: Any = None
 ) -> GainsSection:
     """The total and the example, by rewards that mean right or wrong."""
-    return GainsSection(_gain(config, "", pairs, True), (), {}, *_example(pairs, guards, reward))
+    total = _gain(config, "", pairs, True)
+    return GainsSection(total, (), {}, *_example(pairs, guards, reward, total.is_loss))
 
 
 def _rows(scores: Artifact) -> Iterator[Any]:
@@ -159,16 +166,19 @@ def _gain(config: RunConfig, task: str, pairs: Sequence[Pair], verifier: bool) -
     return Gain(task, len(pairs), float(old.mean()), float(new.mean()), *gain, win_rate, *verdicts)
 
 
-def _example(pairs: Sequence[Pair], guards: Guards | None, reward: Any) -> tuple[Sample | None, float]:
-    """Among the responses that turned right and are on topic the one of median length, and how common they are."""
+def _example(
+    pairs: Sequence[Pair], guards: Guards | None, reward: Any, is_loss: bool
+) -> tuple[Sample | None, float]:
+    """The one of median length among the responses that changed in this direction, and how common they are."""
     topic = Guards(min_words=None, max_copied=None, topic_column=guards.topic_column if guards else None)
     changed, total = [], 0
     for policy, baseline in pairs:
         size = min(len(policy.responses), len(baseline.responses))
         total += size
-        turned = is_right(policy.rewards[:size]) & ~is_right(baseline.rewards[:size])
+        now, before = is_right(policy.rewards[:size]), is_right(baseline.rewards[:size])
+        turned = before & ~now if is_loss else now & ~before
         # A response that matches its gold answer is on topic, also if it shares no word with the prompt.
-        if turned.any() and not (reward and gold_verifier(reward, policy)):
+        if turned.any() and not is_loss and not (reward and gold_verifier(reward, policy)):
             turned &= [not faults for faults in topic.faults(policy, policy.responses[:size])]
         changed += [(policy, baseline, int(i)) for i in np.flatnonzero(turned)]
     if not changed:
@@ -200,6 +210,11 @@ def gains_lead(section: GainsSection | None) -> str:
 def example_heading(section: GainsSection) -> str:
     """What stands above the example."""
     assert section.total is not None
+    if section.total.is_loss:
+        return (
+            f"{percent(section.example_fraction, 0)} of the responses were right and are now wrong; "
+            f"{percent(section.total.turned_right, 0)} turned right. An example, of median length:"
+        )
     return (
         f"{percent(section.example_fraction, 0)} of the responses were wrong and are now right and on topic; "
         f"{percent(section.total.turned_wrong, 0)} turned wrong. An example, of median length:"

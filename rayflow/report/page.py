@@ -423,7 +423,8 @@ def versions(others: Sequence[str] = ()) -> dict[str, str]:
     found = {}
     for name in (*PACKAGES, *others):
         try:
-            found[name] = version(name)
+            # After `git pull`, an editable installation still has its former number.
+            found[name] = __version__ if name == "rayflow" else version(name)
         except PackageNotFoundError:
             continue
     return found

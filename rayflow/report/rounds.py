@@ -11,22 +11,27 @@ from typing import Any
 from rayflow import __version__
 from rayflow.core import formatting as words
 from rayflow.core.rows import Responses, Scores
+from rayflow.core.verdict_rules import Outcome
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import stored_stages
-from rayflow.pipeline.progress.status_owner import owner_of
+from rayflow.pipeline.result import result_round
 from rayflow.pipeline.rounds.history import REWARD, SECONDS, START, History, Result, read_history, round_name
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.pipeline.verdict.record import StoredVerdict, read_verdict
 from rayflow.report import plane
 from rayflow.report.charts import Figure, Frame
 from rayflow.report.page import SCHEMA_VERSION, SUMMARY, Card, render_template, strict, write_page
+from rayflow.report.verdict import missed_loss_sentence
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json
+from rayflow.storage.owner import owner_of
 from rayflow.storage.paths import Place
 from rayflow.training.search import DIVERGED, rate_text
 
 NUM_PROMPTS = 6
 """Whose responses are followed through the rounds."""
 _MEASURING_FRACTION = 0.2
+_ROUNDING = 1e-9
 _STAGES = {
     "validation": ("valid-prompts", "valid-{}-start", "valid-{}-trained"),
     "evaluation": ("eval-prompts", "eval-{}-sft", "eval-{}-policy"),
@@ -57,12 +62,14 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
     """Write `report.html` and `summary.json` of a job, finished or not. Returns the page, and its first sentences."""
     history = read_history(root) or History()
     summaries = {each.number: _summary(root / each.name) for each in history.rounds}
-    chosen = summaries.get(history.chosen or 1, {})
+    result = result_round(root, history)
+    shown = result or history.chosen
+    chosen, verdict = summaries.get(shown or 1, {}), read_verdict(root / round_name(shown or 1))
     is_running = history.stop is None and owner_of(root).state == "running"
     seconds = max(
         _summary(root, SECONDS).get("seconds", 0.0), sum(r.seconds for r in history.results.values())
     )
-    lead, notes = _lead(history, chosen, is_running), list(_notes(history))
+    lead, notes = _lead(history, result, verdict, is_running), list(_notes(history))
     page = render_template(
         "rounds.html.j2",
         title=root.name,
@@ -71,14 +78,18 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
         history=history,
         is_running=is_running,
         summaries=summaries,
-        chosen=chosen,
-        model=_model(root, history),
+        result=result,
+        shown=shown,
+        cause=(chosen.get("choice") or {}).get("cause"),
+        missed_loss=missed_loss_sentence(verdict) if verdict else "",
+        verdict=verdict,
+        model=_model(root, result),
         lead=lead,
         notes=notes,
-        cards=_cards(history, chosen, seconds),
+        cards=_cards(history, shown, verdict, seconds),
         part=_part(history),
-        figures=_figures(history, chosen),
-        followed=_followed(root, history),
+        figures=_figures(history, result),
+        followed=_followed(root, history, result),
         outcome=outcome_of,
         rate_text=rate_text,
     )
@@ -98,7 +109,8 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
         "name": root.name,
         "total_seconds": seconds,
         "notes": [*notes, *chosen.get("notes", ())],
-        "best_round": history.chosen,
+        "best_round": history.best if history.results else None,
+        "result_round": result if history.results else None,
         "stop": history.stop and asdict(history.stop),
         "start": asdict(history.start),
         "rounds": rounds,
@@ -111,28 +123,38 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
 
 def round_line(root: Place, history: History, number: int) -> str:
     """A finished round's figures, and what became of its model."""
-    result, summary = history.results[number], _summary(root / round_name(number))
-    parts = [f"{name or 'reward'} {words.number(mean)}" for name, mean in result.scores.rewards.items()]
-    if not history.is_auto and summary.get("evaluation"):
-        parts.append(f"win rate {words.percent(summary['evaluation']['win_rate'])}")
-    for name, each in () if history.is_auto else (summary.get("benchmarks") or {}).items():
-        parts += [f"{name} {words.percent(each['policy']['accuracy'])}"] if each else []
+    result = history.results[number]
+    parts, start = [], history.start_of(number).rewards
+    for name, mean in result.scores.rewards.items():
+        before = f" (start {words.reward(start[name], mean)})" if name in start else ""
+        parts.append(f"{name or 'reward'} {words.reward(mean, start.get(name))}{before}")
+    if not history.is_auto and (verdict := read_verdict(root / round_name(number))):
+        opinion = verdict.training or verdict.against_targets
+        parts += [f"win rate {words.percent(opinion.win_rate)}"] if opinion else []
+        parts += [f"{each.name} {words.percent(each.policy)}" for each in verdict.benchmarks]
     parts += [] if result.kept_drift is None else [f"drift {result.kept_drift:.3f}"]
     parts += [f"rate {rate_text(result.learning_rate)}"] if result.learning_rate else []
     parts.append(words.duration(result.seconds))
-    return f"round {number}: {', '.join(parts)}. {outcome_of(history, result)}".strip()
+    return f"round {number}: {', '.join(parts)}. {outcome_of(history, number)}".strip()
 
 
-def outcome_of(history: History, result: Result) -> str:
-    """What became of a round's model."""
+def outcome_of(history: History, number: int) -> str:
+    """What became of a finished round's model."""
+    result = history.results[number]
     if result.untrained and result.untrained != DIVERGED:
         return "Nothing to train on."
     scaled = f"Scaled by {result.scale:g}. " if result.scale < 1 else ""
+    mean, best, fall = result.scores.rewards.get(REWARD), result.best_reward, ""
+    if (history.gain_of(number) or 0) < -_ROUNDING:
+        fall = "Fell below the start."
+    elif mean is not None and best is not None and mean < best - _ROUNDING:
+        fall = f"Fell below the best round's {words.reward(best, mean)}."
     if result.harm:
-        return f"{scaled}{'' if history.continues_harm else 'Discarded. '}{result.harm}"
-    if not result.scores.rewards:
+        discarded = "" if history.continues_harm else "Discarded."
+        return scaled + " ".join(filter(None, (fall, discarded, result.harm)))
+    if mean is None:
         return scaled.strip()
-    return scaled + ("Best so far." if result.is_best else "No gain.")
+    return scaled + ("Best so far." if result.is_best else fall or "No gain.")
 
 
 def _summary(folder: Place, name: str = SUMMARY) -> dict[str, Any]:
@@ -143,22 +165,31 @@ def _part(history: History) -> str:
     return "evaluation" if history.validation is None else "validation"
 
 
-def _model(root: Place, history: History) -> str:
-    trained = stored_stages(root / round_name(history.chosen)).get("train") if history.chosen else None
+def _model(root: Place, result: int) -> str:
+    trained = stored_stages(root / round_name(result)).get("train") if result else None
     return str(trained[-1] / "model") if trained else ""
 
 
-def _lead(history: History, chosen: dict[str, Any], is_running: bool) -> str:
-    number, finished = history.chosen, words.count(len(history.results), "round")
+def _lead(history: History, result: int, verdict: StoredVerdict | None, is_running: bool) -> str:
+    number, finished = result or history.chosen, words.count(len(history.results), "round")
     lines = []
     if number is None:
         lines.append("No round has finished yet.")
+    elif result == START:
+        lines.append(f"The result is the starting model. {_why_start(history, number, verdict)}")
     elif not history.scores_of(number).rewards:
         lines.append(f"The result is round {number}. The rounds were not compared on held-out prompts.")
+    elif number != history.chosen:
+        lines.append(
+            f"Round {number} stays the result, because round {history.chosen} is not clearly better."
+        )
     elif history.best == START:
-        lines.append(f"None of {finished} beat the starting model. Round {number} came closest.")
+        lines.append(f"Round {number} is the result. Only the evaluation prompts show its gain.")
     else:
-        before, after = history.start.rewards.get(REWARD), history.scores_of(number).rewards[REWARD]
+        before, after = (
+            history.start_of(number).rewards.get(REWARD),
+            history.scores_of(number).rewards[REWARD],
+        )
         change = "is" if before is None else f"rose from {words.reward(before, after)} to"
         reward = f"the {_part(history)} reward {change} {words.reward(after, before)}"
         lines.append(f"Round {number} is the best of {finished}: {reward}.")
@@ -167,20 +198,31 @@ def _lead(history: History, chosen: dict[str, Any], is_running: bool) -> str:
     elif is_running:
         is_between = len(history.rounds) == len(history.results)
         lines.append("The job is running." if is_between else f"Round {len(history.results) + 1} is running.")
-    elif not history.is_legacy:
+    elif not history.is_sequence:
         lines.append("The job is not finished. Run the same command again to resume it.")
     return "\n".join(lines)
 
 
+def _why_start(history: History, number: int, verdict: StoredVerdict | None) -> str:
+    """`number` is the round that came closest, and `verdict` is its own."""
+    finished = words.count(len(history.results), "round")
+    if history.best == START:
+        return f"None of {finished} beat it. Round {number} came closest."
+    if verdict is not None and verdict.better:
+        return f"Round {number} is the best of {finished}, but raters find it worse."
+    part = "evaluation" if verdict and verdict.outcome != Outcome.UNMEASURED else _part(history)
+    return f"Round {number} is the best of {finished}, but it is not clearly better on the {part} prompts."
+
+
 def _notes(history: History) -> Iterator[str]:
     results = history.results.values()
-    if history.is_auto:
-        yield "The result was chosen on the validation prompts, so its figure there is optimistic."
-    elif history.validation is None and sum(bool(each.scores.rewards) for each in results) > 1:
-        yield (
-            "The result was chosen on the evaluation prompts, so its verdict is optimistic. With prompts.validation or "
-            "rounds.num: auto, other prompts choose it."
-        )
+    if history.validation is not None:
+        yield "The best round was chosen on the validation prompts, so its figure there is optimistic."
+    elif sum(bool(each.scores.rewards) for each in results) > 1:
+        yield ("The best round was chosen on the evaluation prompts, so its verdict is optimistic.")
+    for earlier, later in itertools.pairwise(history.rounds):
+        if earlier.validation != later.validation:
+            yield f"The validation prompts changed in round {later.number}, so earlier rewards are on other prompts."
     if history.is_auto and len(history.delivered) > 1:
         yield f"The job was continued, and its evaluation prompts have judged {len(history.delivered)} models."
     fraction = measuring_fraction(history)
@@ -197,26 +239,26 @@ def measuring_fraction(history: History) -> float:
     return sum(each.measuring_seconds for each in results) / (sum(each.seconds for each in results) or 1.0)
 
 
-def _cards(history: History, chosen: dict[str, Any], seconds: float) -> list[Card]:
-    result = history.results.get(history.chosen or START, Result())
-    before, after = history.start.rewards.get(REWARD), result.scores.rewards.get(REWARD)
+def _cards(history: History, number: int | None, stored: StoredVerdict | None, seconds: float) -> list[Card]:
+    result = history.results.get(number or START, Result())
+    before, after = history.start_of(number or START).rewards.get(REWARD), result.scores.rewards.get(REWARD)
     reward = Card(
         f"{_part(history).title()} reward",
         None if after is None else words.reward(after, before),
         before=None if before is None or after is None else words.reward(before, after),
-        detail=f"start → round {history.chosen}, on {words.count(result.scores.num_prompts, 'prompt')}",
+        detail=f"start → round {number}, on {words.count(result.scores.num_prompts, 'prompt')}",
     )
-    verdict, evaluation = Card("Verdict"), chosen.get("evaluation")
+    verdict, evaluation = Card("Verdict"), stored and (stored.training or stored.against_targets)
     if history.stop and not evaluation:
         verdict = Card("Verdict", "none", detail="no model was compared on evaluation prompts")
-    if evaluation and chosen.get("choice"):
-        before, after = evaluation["baseline_reward"], evaluation["policy_reward"]
-        prompts = words.count(evaluation["num_prompts"], "evaluation prompt")
+    if stored and evaluation:
+        before, after = evaluation.baseline_reward, evaluation.policy_reward
+        prompts = words.count(evaluation.num_prompts, "evaluation prompt")
         verdict = Card(
-            f"Verdict: {chosen['choice']['verdict']}",
+            f"Verdict: {stored.outcome}",
             words.reward(after, before),
             before=words.reward(before, after),
-            detail=f"mean reward on {prompts}; win rate {words.percent(evaluation['win_rate'], 0)}",
+            detail=f"mean reward on {prompts}; win rate {words.percent(evaluation.win_rate, 0)}",
         )
     drift = None if result.kept_drift is None else f"{result.kept_drift:.3f}"
     limit = "" if history.max_drift is None else f"; limit {history.max_drift:g}"
@@ -235,7 +277,7 @@ def _cards(history: History, chosen: dict[str, Any], seconds: float) -> list[Car
     ]
 
 
-def _figures(history: History, chosen: dict[str, Any]) -> list[Figure]:
+def _figures(history: History, result_number: int) -> list[Figure]:
     """The training reward first."""
     results, start = history.results, history.start
 
@@ -244,7 +286,11 @@ def _figures(history: History, chosen: dict[str, Any]) -> list[Figure]:
     ):
         values = {START: at_start} | {number: value(result) for number, result in results.items()}
         known = {number: each for number, each in values.items() if each is not None}
-        return [_against_time(history, title, known, caption, **more)] if known.keys() - {START} else []
+        return (
+            [_against_time(history, result_number, title, known, caption, **more)]
+            if known.keys() - {START}
+            else []
+        )
 
     def reward_figure(name: str, title: str, caption: str, **more: Any) -> list[Figure]:
         errors = {number: history.scores_of(number).errors.get(name, 0.0) for number in (START, *results)}
@@ -279,6 +325,7 @@ def _figures(history: History, chosen: dict[str, Any]) -> list[Figure]:
 
 def _against_time(
     history: History,
+    result_number: int,
     title: str,
     values: dict[int, float],
     caption: str,
@@ -320,7 +367,7 @@ def _against_time(
     body += plane.line(frame, line, "after")
     body += plane.marks(frame, [marks[number] for number in kept], "after", "circle")
     body += plane.marks(frame, [marks[number] for number in discarded], "before", "square")
-    body += plane.ring(frame, *points[history.chosen]) if history.chosen in points else ""
+    body += plane.ring(frame, *points[result_number]) if result_number in points else ""
     # Rounds gather just below a limit, where their numbers would cover its name.
     body += plane.level(frame, limit, "max_drift") if limit else plane.labels(frame, [*marks.values()], line)
     legend = (
@@ -340,7 +387,7 @@ def _span(first: int, last: int) -> str:
     return f"rounds {first} to {last}" if first else f"start to round {last}"
 
 
-def _followed(root: Place, history: History) -> list[FollowedPrompt]:
+def _followed(root: Place, history: History, result: int) -> list[FollowedPrompt]:
     """The first prompts, which nobody has picked."""
     prompts_stage, of_start, of_trained = _STAGES[_part(history)]
     responses: dict[str, list[tuple[int, str, float | None]]] = {}
@@ -355,7 +402,7 @@ def _followed(root: Place, history: History) -> list[FollowedPrompt]:
         changes = []
         for (text, reward), equal in itertools.groupby(rows, key=lambda each: each[1:]):
             numbers = [number for number, _, _ in equal]
-            changes.append(Change(_span(numbers[0], numbers[-1]), text, reward, history.chosen in numbers))
+            changes.append(Change(_span(numbers[0], numbers[-1]), text, reward, result in numbers))
         followed.append(FollowedPrompt(prompt_id, texts[prompt_id], changes))
     return followed
 

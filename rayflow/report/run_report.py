@@ -9,17 +9,19 @@ from __future__ import annotations
 
 import math
 import re
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from rayflow.core import formatting as words
-from rayflow.core.options import KindOptions
-from rayflow.errors import RayflowError
+from rayflow.core.verdict_rules import Outcome
 from rayflow.evaluation.collapse import Collapse, collapse
-from rayflow.evaluation.verdict import Outcome
-from rayflow.pipeline.checks.reward_inputs import legacy_warnings
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.result import has_earned_place
+from rayflow.pipeline.stages.measure import answered_rows
+from rayflow.pipeline.verdict.advice import advice_on
+from rayflow.pipeline.verdict.of_plan import verdict_of
+from rayflow.pipeline.verdict.record import StoredVerdict
 from rayflow.report.answers import AnswersSection, answers_section
 from rayflow.report.benchmarks import (
     BenchmarkSection,
@@ -32,7 +34,14 @@ from rayflow.report.benchmarks import (
 )
 from rayflow.report.charts import mean_of
 from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
-from rayflow.report.gains import GainsSection, example_heading, gains_lead, gains_section, gains_summary
+from rayflow.report.gains import (
+    GainsSection,
+    checked_gains,
+    example_heading,
+    gains_lead,
+    gains_section,
+    gains_summary,
+)
 from rayflow.report.method_name import method_name
 from rayflow.report.model_card import serve_command, trained_model, write_model_card
 from rayflow.report.origins import (
@@ -77,11 +86,11 @@ from rayflow.report.selection import (
 )
 from rayflow.report.training import TrainingSection, training_figures, training_section, training_summary
 from rayflow.report.verdict import (
-    VerdictSection,
     candidate_figures,
     drift_card,
+    gain_sentence,
+    opinion_card,
     verdict_lead,
-    verdict_section,
     verdict_summary,
 )
 from rayflow.report.win_rate import (
@@ -120,6 +129,9 @@ class ReportData(JobReport):
         method: one line, such as "rso: rejection (beta 0.5) x first_round x hinge_norm".
         method_name: what people call it, such as "RSO with DPO".
         verdict: None until training has ended.
+        cause: see `Advice.text`; "" for a model that is not known to be no better.
+        opinions: what each second opinion is, by its name.
+        checked: what turned right by the first second opinion; None unless that is binary.
         model: the policy's starting model (the SFT model).
         reward: what scored the candidates.
         missing_eos_penalty: what that takes from a response that was cut at max_tokens, in units of the reward; None
@@ -137,7 +149,7 @@ class ReportData(JobReport):
         notes: further remarks for the reader, one sentence or two each, plain text.
         not_part_of_run: sections that this kind of run does not have; the report passes over them.
         model_path, serve: the trained model's directory, and the command that serves it; "" without a model. A
-            worse model gets no command.
+            model that is not better gets no command.
         folder: the run's, as a command names it; "" if it is not known.
         is_validated: whether it is a round that is compared with the others on validation prompts.
     """
@@ -146,7 +158,10 @@ class ReportData(JobReport):
     model: str
     reward: str
     method_name: str = ""
-    verdict: VerdictSection | None = None
+    verdict: StoredVerdict | None = None
+    cause: str = ""
+    opinions: dict[str, str] = field(default_factory=dict)
+    checked: GainsSection | None = None
     missing_eos_penalty: float | None = None
     selection: SelectionSection | None = None
     pairing: PairingSection | None = None
@@ -214,14 +229,17 @@ def collect(plan: Plan) -> ReportData:
     benchmarks = () if plan.skipped else benchmark_sections(plan)
     unevaluated = () if "evaluate" in plan.stages and not plan.is_untrained else ("evaluation", "samples")
     pairs, needs = answered(plan) if evaluated else [], plan.method.reward_needs
-    model, verdict = trained_model(plan), verdict_section(plan, pairs, benchmarks)
-    is_worse = verdict is not None and verdict.verdict.outcome == Outcome.WORSE
+    model, verdict = trained_model(plan), verdict_of(plan)
+    is_objected = verdict is not None and (verdict.better is False or verdict.outcome == Outcome.WORSE)
     topic_column = needs.guards.topic_column if needs.guards else None
     return ReportData(
         **job_facts(plan),
         method=" x ".join(method if parts else (f"{config.source} data", *method)),
         method_name=method_name(config),
         verdict=verdict,
+        cause=advice_on(config, verdict).text if is_objected else "",
+        opinions={name: title_of(each) for name, each in config.evaluate.rewards.items()},
+        checked=_checked_gains(plan, verdict),
         model=model_name(config.model),
         reward=title_of(config.reward)
         if config.reward
@@ -250,19 +268,18 @@ def collect(plan: Plan) -> ReportData:
         folder=str(config.root),
         is_validated=config.evaluate.validation is not None,
         model_path=str(model or ""),
-        serve=serve_command(model, config.policy_engine) if model and not is_worse else "",
+        serve=serve_command(model, config.policy_engine) if model and has_earned_place(config.root) else "",
         notes=tuple(found.note for found in shared)
         + tuple(given_notes(plan))
-        + (_COMPARED if compared else ())
-        + _legacy_notes(config.reward),
+        + (_COMPARED if compared else ()),
     )
 
 
-def _legacy_notes(reward: KindOptions | None) -> tuple[str, ...]:
-    try:
-        return tuple(legacy_warnings(reward)) if reward else ()
-    except RayflowError:  # a report must not need the reward model, which may be gone
-        return ()
+def _checked_gains(plan: Plan, verdict: StoredVerdict | None) -> GainsSection | None:
+    if verdict is None or not (verdict.second and verdict.second[0].is_binary):
+        return None
+    rows = answered_rows(plan.stages[f"verdict-{verdict.second[0].name}"], plan.artifacts)
+    return checked_gains(plan.config, rows, plan.method.reward_needs.guards)
 
 
 def write_report(data: ReportData, folder: Place | str) -> Place:
@@ -303,13 +320,13 @@ def lead(data: ReportData) -> str:
     if verdict is not None and verdict.training is not None:
         right = "" if verdict.training.is_binary else gains_lead(data.gains)
         lines = [
-            *verdict_lead(verdict, f"{right} {verdict.training.gain}".strip()),
+            *verdict_lead(verdict, f"{right} {gain_sentence(verdict.training)}".strip(), data.cause),
             data.answers.lead if data.answers else "",
             benchmarks,
         ]
     else:
         result = _result(data, benchmarks)
-        lines = [result] if verdict is None else list(verdict_lead(verdict, result))
+        lines = [result] if verdict is None else list(verdict_lead(verdict, result, data.cause))
     return "\n".join(filter(None, lines))
 
 
@@ -331,14 +348,14 @@ def _result(data: ReportData, benchmarks: str) -> str:
 def typical_sample(data: ReportData) -> str:
     """Of the held-out prompts that the page shows, the one whose reward changes most nearly by the mean change.
 
-    With a binary second opinion or a verifier it is a response that turned right, and how common that is.
+    With a binary second opinion or a verifier it is a response that changed in the commoner direction.
 
     Returns:
         The prompt, with a response before and after training; "" without any.
     """
     if data.verdict is not None and data.verdict.is_untrained:
         return ""
-    for gains in (data.verdict and data.verdict.checked, data.gains):
+    for gains in (data.checked, data.gains):
         if gains is not None and gains.example is not None:
             return _sample_text(example_heading(gains), gains.example)
     if data.samples is None or data.evaluation is None or not data.samples.samples:
@@ -390,7 +407,7 @@ def cards(data: ReportData) -> list[Card]:
     reward = [] if data.reward == "none" else [_reward_card(data)]
     if (verdict := data.verdict) is not None and not verdict.is_untrained:
         if verdict.training is not None:  # each gain once
-            first, reward = [each.card for each in (*verdict.second[:1], verdict.training)], []
+            first, reward = [opinion_card(each) for each in (*verdict.second[:1], verdict.training)], []
         first = [*first[:2], *drift_card(verdict)]
     time = time_card(data)
     if data.gpu_hours is not None:
@@ -446,7 +463,7 @@ def summary(data: ReportData) -> dict[str, Any]:
     content = {
         "method": data.method,
         "method_name": data.method_name,
-        **verdict_summary(data.verdict),
+        **verdict_summary(data.verdict, data.cause, data.opinions),
         "model": data.model,
         "reward": data.reward,
         "missing": [*data.missing, *(("evaluation", "samples") if data.evaluates_nothing else ())],

@@ -191,7 +191,7 @@ def position_biases_of(plan: Plan, done: dict[str, Artifact]) -> Iterator[Positi
 
 def reference_of(plan: Plan) -> ReferenceSection:
     options = plan.config.reference
-    # Another model's log-probabilities say nothing; earlier versions have compared them all the same.
+    # Another model's log-probabilities say nothing, even if a stored result has compared them.
     if not plan.stages["reference"].sampled:
         return ReferenceSection(
             source=options.source,

@@ -11,12 +11,12 @@ from rayflow.core.rows import Responses
 from rayflow.core.schema import from_table, join
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.progress.status_file import StageStatus
-from rayflow.pipeline.progress.status_owner import owner_of
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
 from rayflow.pipeline.status import read_status
 from rayflow.storage.artifact import Artifact, as_written
 from rayflow.storage.files import read_json
+from rayflow.storage.owner import owner_of
 
 NUM_PROMPTS, NUM_RESPONSES = 4, 2
 

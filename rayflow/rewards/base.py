@@ -9,12 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, Protocol
+from typing import Any, Protocol
 
 import numpy as np
 from pydantic import Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions, declared, setting
 from rayflow.core.rows import Prompt
 from rayflow.core.stats import logit, sigmoid
@@ -39,7 +38,7 @@ class PointwiseOptions(KindOptions):
     """
 
     missing_eos_penalty: float = Field(default=0.0, ge=0)
-    guards: Annotated[Guards | None, Earlier(absent=None)] = None
+    guards: Guards | None = None
 
     def identity(self) -> dict[str, Any]:
         """The settings that decide the result, the reward's own first."""

@@ -7,11 +7,10 @@ need no model; they catch a collapse, and do not measure quality.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Annotated, Any
+from typing import Any
 
 from pydantic import Field, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import Options
 from rayflow.core.rows import Prompt
 from rayflow.core.text import content_words, copied_fraction, repeated_fraction, split_words
@@ -96,10 +95,10 @@ class OptionalGuards(Guards):
     Right code repeats its docstring, and a right answer may be one word, so the defaults for prose do not apply.
     """
 
-    min_words: Annotated[int | None, Earlier(defaults=(10,))] = Field(default=None, ge=0)
-    max_repetition: Annotated[float | None, Earlier(defaults=(0.3,))] = Field(default=None, ge=0, le=1)
-    max_copied: Annotated[float | None, Earlier(defaults=(0.5,))] = Field(default=None, ge=0, le=1)
-    min_topic_words: Annotated[int | None, Earlier(defaults=(1,))] = Field(default=None, ge=0)
+    min_words: int | None = Field(default=None, ge=0)
+    max_repetition: float | None = Field(default=None, ge=0, le=1)
+    max_copied: float | None = Field(default=None, ge=0, le=1)
+    min_topic_words: int | None = Field(default=None, ge=0)
 
     @model_validator(mode="before")
     @classmethod

@@ -14,12 +14,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import Annotated, Any, ClassVar
+from typing import Any, ClassVar
 
 import numpy as np
 from pydantic import Field, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.core.stats import as_float
 from rayflow.errors import RewardError
@@ -58,10 +57,10 @@ class HttpReward:
 
         kind: str = "http"
         batch_size: int = Field(default=64, gt=0)
-        protocol: Annotated[Name, Earlier(absent="rayflow")] = "rayflow"
-        tokenizer: Annotated[str | None, Earlier(absent=None)] = None
-        extra: Annotated[dict[str, Any], Earlier(absent={})] = {}
-        max_length: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
+        protocol: Name = "rayflow"
+        tokenizer: str | None = None
+        extra: dict[str, Any] = {}
+        max_length: int | None = Field(default=None, gt=0)
 
         @model_validator(mode="after")
         def _tokenizer_is_read(self) -> HttpReward.Config:

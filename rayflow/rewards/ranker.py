@@ -10,12 +10,11 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Any, ClassVar
+from typing import Any, ClassVar
 
 import numpy as np
 from pydantic import Field, field_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Prompt
 from rayflow.core.seeds import rng
@@ -176,8 +175,8 @@ class RankerReward(PairwiseByOrder):
         device: str = "auto"
         batch_tokens: int = Field(default=16384, gt=0)
         max_length: int | None = Field(default=None, gt=0)
-        template: Annotated[str | None, Earlier(absent=None)] = None
-        letters: Annotated[tuple[str, str], Earlier(absent=list(LETTERS))] = LETTERS
+        template: str | None = None
+        letters: tuple[str, str] = LETTERS
 
         @field_validator("template")
         @classmethod
@@ -218,7 +217,7 @@ class RankerReward(PairwiseByOrder):
         return [
             f"Ranker '{self.options.model}' gets rayflow's prompt, but is not marked as trained on it, so its verdicts "
             "may be random. Set the reward's template and letters to those of its model card. A ranker from "
-            "`rayflow train-reward` before version 0.5 needs no change."
+            "`rayflow train-reward` needs no change."
         ]
 
     def _new_prompt(self) -> RankerPrompt:

@@ -13,12 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from typing import Annotated, Any
+from typing import Any
 
 import numpy as np
 from pydantic import Field, field_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, RewardError
 from rayflow.models.resolve import load_tokenizer
@@ -58,12 +57,12 @@ class RuleReward:
 
         kind: str = "rule"
         function: str = Field(pattern=r"^[\w.]+:\w+$")
-        arguments: Annotated[dict[str, str | None], Earlier(absent={})] = {}
-        verifier: Annotated[bool, Earlier(absent=False)] = False
-        reasoning: Annotated[bool | None, Earlier(absent=None)] = None
-        timeout_s: Annotated[float | None, Earlier(absent=60.0)] = Field(default=60.0, gt=0)
-        in_process: Annotated[bool, Earlier(absent=False)] = False
-        trial: Annotated[bool, Earlier(absent=True)] = True
+        arguments: dict[str, str | None] = {}
+        verifier: bool = False
+        reasoning: bool | None = None
+        timeout_s: float | None = Field(default=60.0, gt=0)
+        in_process: bool = False
+        trial: bool = True
 
         @field_validator("arguments")
         @classmethod

@@ -19,7 +19,6 @@ from urllib.parse import parse_qsl, urlsplit
 
 from pydantic import AfterValidator, Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.errors import ConfigError, RewardError, StageError
 from rayflow.redaction import declare_secret, hide, is_secret_parameter
@@ -95,14 +94,12 @@ class HttpOptions(KindOptions):
     url: Annotated[str, AfterValidator(plain_http)]
     version: str = ""
     timeout_s: float = Field(default=60.0, gt=0)
-    outage_s: Annotated[float, Earlier(absent=900.0)] = Field(default=900.0, ge=0)
-    max_retries: Annotated[int | None, Earlier(defaults=(5,))] = Field(default=None, ge=0)
+    outage_s: float = Field(default=900.0, ge=0)
+    max_retries: int | None = Field(default=None, ge=0)
     backoff_s: float = Field(default=0.5, ge=0)
-    rate_limit_s: Annotated[float, Earlier(absent=900.0)] = Field(default=900.0, ge=0)
+    rate_limit_s: float = Field(default=900.0, ge=0)
     token_env: str | None = Field(default=None, pattern=r"^[A-Za-z_][A-Za-z0-9_]*$")
-    token_header: Annotated[str | None, Earlier(absent=None)] = Field(
-        default=None, pattern=r"^[A-Za-z0-9_-]+$"
-    )
+    token_header: str | None = Field(default=None, pattern=r"^[A-Za-z0-9_-]+$")
 
 
 @dataclass

@@ -29,8 +29,8 @@ from pathlib import Path
 from typing import Any, Literal
 
 from rayflow.errors import ArtifactError, ConfigError
+from rayflow.migrate.schedules import ledger_format, migrate_ledger
 from rayflow.schedule.times import Times
-from rayflow.storage.versions import Format
 
 _BUSY_TIMEOUT_S = 30.0
 _MAX_CLAIMS = 100_000
@@ -44,10 +44,6 @@ Command = Literal["refresh", "run"]
 State = Literal["running", "done", "interrupted"]
 NoteKind = Literal["down", "busy", "paused", "again", "clock"]
 
-FORMAT = Format(
-    "schedules", 2, steps={1: lambda db: db.execute("ALTER TABLE schedules ADD COLUMN submit TEXT")}
-)
-"""Of the ledger, as SQLite's `user_version`; a step takes the open database, and changes its tables."""
 TABLES = """
 CREATE TABLE schedules (
     name TEXT PRIMARY KEY, config TEXT, folder TEXT, cron TEXT, timezone TEXT, command TEXT, program TEXT,
@@ -285,10 +281,9 @@ class Ledger:
             for statement in filter(str.strip, TABLES.split(";")):
                 self._db.execute(statement)
         else:
-            for step in FORMAT.steps_from(found, self.path):
-                step(self._db)
-        if found != FORMAT.number:
-            self._db.execute(f"PRAGMA user_version = {FORMAT.number}")
+            migrate_ledger(self._db, found, self.path)
+        if found != ledger_format():
+            self._db.execute(f"PRAGMA user_version = {ledger_format()}")
 
 
 @dataclass(frozen=True)

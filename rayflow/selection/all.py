@@ -7,12 +7,11 @@ Source: RS-DPO, arXiv:2402.10038, section 3.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Literal
 
 import numpy as np
 from pydantic import Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.selection.base import MinRewardOptions, Selections, at_once, finite
 
 
@@ -29,8 +28,8 @@ class All:
         """
 
         kind: str = "all"
-        shortfall: Annotated[Literal["keep", "resample"], Earlier(absent="keep")] = "keep"
-        max_resamples: Annotated[int, Earlier(absent=2)] = Field(default=2, gt=0)
+        shortfall: Literal["keep", "resample"] = "keep"
+        max_resamples: int = Field(default=2, gt=0)
 
     uses_rewards = False
     draws = False

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Annotated, Any, Literal, Protocol
+from typing import Any, Literal, Protocol
 
 import numpy as np
 from pydantic import Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions, build, declared, setting
 from rayflow.runtime.hardware import keep_freed_memory
 
@@ -30,14 +29,12 @@ class MinRewardOptions(KindOptions):
             it is skipped and counted, and is not a failure.
     """
 
-    min_reward: Annotated[float | None, Earlier(absent=None)] = None
+    min_reward: float | None = None
 
 
 def min_reward_of(options: KindOptions | None) -> float | None:
-    """`MinRewardOptions.min_reward`; None for a plug-in whose own setting has this name."""
-    field = None if options is None else type(options).model_fields.get("min_reward")
-    inherited = field is not None and Earlier(absent=None) in field.metadata
-    return options.min_reward if inherited and isinstance(options, MinRewardOptions) else None
+    """`MinRewardOptions.min_reward`; None for a selection that does not derive from that class."""
+    return options.min_reward if isinstance(options, MinRewardOptions) else None
 
 
 class CountOptions(MinRewardOptions):

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import numpy as np
 from pydantic import Field, SerializeAsAny, ValidationError, WrapValidator, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import InvalidChoiceError, Options
 from rayflow.errors import ConfigError, DataError
 
@@ -66,8 +65,8 @@ else:
     Beta = Annotated[SerializeAsAny[Annotated[float, Field(ge=0)]], WrapValidator(_number_or_target)]
     PositiveBeta = Annotated[SerializeAsAny[Annotated[float, Field(gt=0)]], WrapValidator(_number_or_target)]
 
-BetaByTask = Annotated[dict[str, Annotated[float, Field(ge=0)]], Earlier(absent={})]
-PositiveBetaByTask = Annotated[dict[str, Annotated[float, Field(gt=0)]], Earlier(absent={})]
+BetaByTask = dict[str, Annotated[float, Field(ge=0)]]
+PositiveBetaByTask = dict[str, Annotated[float, Field(gt=0)]]
 """Task names of a `by_task` reward with their own beta; the other tasks take `beta`."""
 
 

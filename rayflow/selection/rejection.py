@@ -9,12 +9,11 @@ Eq 4, Theorem 1, Algorithm 1 and section 3.2.
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Literal
 
 import numpy as np
 from pydantic import Field, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.selection.base import CountOptions, Selections, finite
 from rayflow.selection.beta import Beta, BetaByTask, BetaTarget, with_number
 
@@ -56,8 +55,8 @@ class RejectionSampling:
         shuffle: bool = True
         maximum: Literal["pass", "acceptance"] = "pass"
         text_keyed: bool = False
-        ceiling: Annotated[float | None, Earlier(absent=None)] = None
-        pilot: Annotated[int | None, Earlier(absent=None)] = Field(default=None, gt=0)
+        ceiling: float | None = None
+        pilot: int | None = Field(default=None, gt=0)
 
         @model_validator(mode="after")
         def _go_together(self) -> RejectionSampling.Config:

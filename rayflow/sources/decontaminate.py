@@ -39,11 +39,9 @@ class Benchmarks:
 
     Args:
         questions: a text each, and the file that it is from.
-        rewritten: whether rows may have an instruction around their question.
     """
 
-    def __init__(self, questions: Iterable[Question | tuple[str, str]], rewritten: bool = True) -> None:
-        self._rewritten = rewritten
+    def __init__(self, questions: Iterable[Question | tuple[str, str]]) -> None:
         self._questions: list[tuple[str, str, int]] = []  # with the number of words
         self._short: dict[tuple[str, ...], int] = {}
         self._places: dict[tuple[str, ...], list[tuple[int, int]]] = defaultdict(list)
@@ -78,7 +76,7 @@ class Benchmarks:
     def found_in(self, row: Prompt) -> str:
         """Which question stands in a row, in words; "" for none."""
         said = row.prompt if row.prompt is not None else row.messages[-1]["content"] if row.messages else ""
-        originals = original_questions(row)[:1] if self._rewritten and self._short else ()
+        originals = original_questions(row)[:1] if self._short else ()
         for asked in map(_words, dict.fromkeys((said, *originals))):
             if asked and asked in self._short:
                 return self._told(self._short[asked], 1.0)

@@ -12,6 +12,7 @@ from rayflow.core.rows import Failure, Prompt
 from rayflow.models.chat.episode import episodes_of
 from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.dedup import IdSet, normalized
+from rayflow.sources.options import SplitRule
 
 UNIT_COLUMN = "__unit__"
 """The key of `Prompt.columns` that holds the row's value of `split_by`."""
@@ -26,21 +27,19 @@ class SplitKeys:
     """The text by which a row is assigned to a split: its unit, or its first user message that is not common.
 
     Args:
-        reader_version: before 3, the first user message counts as it is written.
+        rule: with "exact", the first user message counts as it is written.
         samples: gives the rows of each dataset. It is called once a conversation has several user messages.
     """
 
-    def __init__(
-        self, reader_version: int, samples: Callable[[], Iterable[Iterable[Prompt | Failure]]]
-    ) -> None:
-        self._reader_version, self._samples = reader_version, samples
+    def __init__(self, rule: SplitRule, samples: Callable[[], Iterable[Iterable[Prompt | Failure]]]) -> None:
+        self._rule, self._samples = rule, samples
 
     def key(self, row: Prompt) -> str:
         """Rows with one key stay together."""
         unit = unit_of(row)
         if unit is not None:
             return unit
-        if self._reader_version < 3:
+        if self._rule == "exact":
             return next((turn["content"] for turn in row.messages if turn["role"] == "user"), row.text)
         *earlier, last = user_messages(row)
         return next((text for text in earlier if _digest(text) not in self._common), last)

@@ -7,7 +7,6 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field, FiniteFloat, field_validator, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import (
     LayoutOptions,
     Options,
@@ -26,6 +25,7 @@ def _text_keys(value: Any) -> Any:
     return {str(key): each for key, each in value.items()} if isinstance(value, dict) else value
 
 
+SplitRule = Literal["normalized", "exact"]
 Role = Literal[
     "prompt", "messages", "system", "tools", "target", "response", "reward", "reasoning", "finish_reason"
 ]
@@ -78,48 +78,40 @@ class PromptSource(Options):
             reward, reasoning and finish_reason. A role that is not named is found by its usual names.
         reward_column: the same as `columns.reward`. With false, the configured reward scores a log's responses.
         reward_values: the number for each rating, such as {like: 1, dislike: 0}. Null marks a response as unrated.
-        reader_version: for compatibility with older jobs, which keep their version. Versions up to 4 ignore a
-            workbook's merged cells and number formats, sort a Delta table with deletion vectors, and give a reward
-            model neither single ratings nor the exports of annotation tools. Versions up to 3
-            drop the nulls and spaces of JSON targets, and reject image columns also with a template. Versions 1 and 2
-            split by the exact first user message. Version 1 also reads IFEval and HumanEval as plain text, treats
-            MT-Bench's second question as an answer, and rejects MBPP and structured targets. It also applies to nested
-            datasets.
+        split_rule: how the user message is hashed for a split. "normalized" is described under `hash_range`. "exact"
+            hashes the first user message as it is written, so copies in another case can be on both sides. A job or
+            table keeps the rule that it began with. It also applies to nested datasets.
     """
 
     # The files' content is in the fingerprint, not where they lie; of a data set on the hub, its commit.
-    # The reader's version is not: most files are read alike by both, and a job keeps the one that it was begun with.
-    HARDWARE = frozenset({"path", "revision", "reader_version"})
+    # The rule for splitting is not: it does nothing without a split, and a job keeps the one that it was begun with.
+    HARDWARE = frozenset({"path", "revision", "split_rule"})
 
     path: str = ""
     layout: LayoutOptions = Field(default={"kind": "auto"}, validate_default=True)
     split: str | None = None
     limit: int | None = Field(default=None, gt=0)
-    chat: Annotated[bool | None, Earlier(absent=None)] = None
-    prompt_template: Annotated[str | None, Earlier(absent=None)] = None
-    target_column: Annotated[str | None, Earlier(absent=None)] = None
-    target_list: Annotated[Literal["first", "all"], Earlier(absent="first")] = "first"
-    require_target: Annotated[bool, Earlier(absent=False)] = False
-    detect_columns: Annotated[bool, Earlier(absent=True)] = True
-    encoding: Annotated[str | None, Earlier(absent=None)] = None
-    revision: Annotated[str | None, Earlier(absent=None)] = Field(default=None, coerce_numbers_to_str=True)
-    config: Annotated[str | None, Earlier(absent=None)] = None
-    mix: Annotated[tuple[PromptSource, ...], Earlier(absent=[])] = ()
-    weight: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
-    near_duplicates: Annotated[NearOptions | None, Earlier(absent=None)] = None
-    without: Annotated[
-        tuple[Annotated[PromptSource, BeforeValidator(_one_file)], ...], Earlier(absent=[])
-    ] = ()
-    task: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
-    assistant_turns: Annotated[Literal["each", "last"] | None, Earlier(absent=None)] = None
-    hash_range: Annotated[tuple[float, float] | None, Earlier(absent=None)] = None
-    split_by: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
-    reward_column: Annotated[str | Literal[False] | None, Earlier(absent=None)] = None
-    columns: Annotated[dict[Role, str], Earlier(absent={})] = {}
-    reward_values: Annotated[
-        dict[str, FiniteFloat | None], BeforeValidator(_text_keys), Earlier(absent={})
-    ] = {}
-    reader_version: Annotated[Literal[1, 2, 3, 4, 5], Earlier(absent=1, defaults=(2, 3, 4))] = 5
+    chat: bool | None = None
+    prompt_template: str | None = None
+    target_column: str | None = None
+    target_list: Literal["first", "all"] = "first"
+    require_target: bool = False
+    detect_columns: bool = True
+    encoding: str | None = None
+    revision: str | None = Field(default=None, coerce_numbers_to_str=True)
+    config: str | None = None
+    mix: tuple[PromptSource, ...] = ()
+    weight: float | None = Field(default=None, gt=0)
+    near_duplicates: NearOptions | None = None
+    without: tuple[Annotated[PromptSource, BeforeValidator(_one_file)], ...] = ()
+    task: str | None = Field(default=None, min_length=1)
+    assistant_turns: Literal["each", "last"] | None = None
+    hash_range: tuple[float, float] | None = None
+    split_by: str | None = Field(default=None, min_length=1)
+    reward_column: str | Literal[False] | None = None
+    columns: dict[Role, str] = {}
+    reward_values: Annotated[dict[str, FiniteFloat | None], BeforeValidator(_text_keys)] = {}
+    split_rule: SplitRule = "normalized"
 
     @property
     def name(self) -> str:
@@ -138,8 +130,8 @@ class PromptSource(Options):
         if self.hash_range is None or self.name != train.name:
             return self
         settings: dict[str, Any] = {}
-        if self.reader_version > max(2, train.reader_version):  # added to a stored job
-            settings["reader_version"] = max(2, train.reader_version)
+        if train.split_rule == "exact":
+            settings["split_rule"] = train.split_rule
         if self.split_by is None and train.split_by is not None:
             settings["split_by"] = train.split_by
         return self.model_copy(update=settings)

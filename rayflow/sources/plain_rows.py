@@ -39,7 +39,7 @@ class PlainRows:
     def fits(source: PromptSource) -> bool:
         is_whole = source.assistant_turns != "each"
         has_no_names = not (source.paths or source.split) and source.layout.kind == "auto"
-        return bool(source.prompt_template) and is_whole and has_no_names and source.reader_version > 3
+        return bool(source.prompt_template) and is_whole and has_no_names
 
     def prompt(self, row: dict[str, Any], from_table: bool, with_metadata: bool = True) -> Prompt | None:
         """None for a row that needs the general reader."""

@@ -29,7 +29,7 @@ def read_preferences(
     """
 
     logs = [part for part in datasets_of(source) if is_rated_log(part)]
-    middles = _middles(log for log in logs if takes_single and log.reader_version > 4)
+    middles = _middles(log for log in logs if takes_single)
 
     def of_log(log: PromptSource, taken: Counter[str] | None = None) -> Iterator[Example | Failure]:
         return rated_pairs(

@@ -72,11 +72,6 @@ def cell(name: str, values: Mapping[str, Any]) -> str:
     return _text(name, cell_value(name, values))
 
 
-def target_cell(name: str, values: Mapping[str, Any]) -> str:
-    """`cell` for a column of gold answers."""
-    return target_text(cell_value(name, values))
-
-
 def cell_value(name: str, values: Mapping[str, Any]) -> Any:
     value = value_at(values, name)
     if value is MISSING:

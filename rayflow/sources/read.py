@@ -147,13 +147,12 @@ def _records(
         before: list[Check] = []
         after: list[Check] = []
         if source.without:
-            benchmarks = Benchmarks(_questions(source), source.reader_version > 1)
+            benchmarks = Benchmarks(_questions(source))
             after.append(partial(_in_benchmark, benchmarks))
         if source.near_duplicates is not None:
             dedup = stack.enter_context(deduplicator(source, DedupOptions(near=source.near_duplicates)))
             # Each side of a split must drop the near-duplicates of the other side's prompts too.
-            is_split = source.hash_range is not None and source.reader_version > 2
-            (before if is_split else after).append(partial(_near_duplicate, dedup))
+            (after if source.hash_range is None else before).append(partial(_near_duplicate, dedup))
         if source.hash_range is not None:
             before.append(Split(split_keys(source), partial(in_range, source.hash_range)).check)
 
@@ -186,7 +185,7 @@ def split_keys(source: PromptSource) -> SplitKeys:
             whole = part.model_copy(update={"limit": None, "assistant_turns": "last"})
             yield (row for _, row in RowReader(whole, prompts_only=True))
 
-    return SplitKeys(source.reader_version, samples)
+    return SplitKeys(source.split_rule, samples)
 
 
 def deduplicator(source: PromptSource, options: DedupOptions) -> Deduplicator:
@@ -231,9 +230,9 @@ def _inherited_columns(source: PromptSource, part: PromptSource) -> dict[Role, s
 
 
 def _inside(source: PromptSource, part: PromptSource, **settings: Any) -> PromptSource:
-    """A source within another one, read by the same version: a job keeps only the outer source's."""
-    version = min(source.reader_version, part.reader_version)
-    return part.model_copy(update={"reader_version": version, **settings})
+    """A source within another one, split by the same rule: a job keeps only the outer source's."""
+    rule = "exact" if source.split_rule == "exact" else part.split_rule
+    return part.model_copy(update={"split_rule": rule, **settings})
 
 
 def _counted(rows: Iterator[Prompt | Failure], name: str, taken: Counter[str]) -> Iterator[Prompt | Failure]:
@@ -253,15 +252,11 @@ def _questions(source: PromptSource) -> Iterator[Question]:
         for row in read(benchmark, Prompt):
             if isinstance(row, Failure):
                 refused = refused or f" (the first: {row.detail})"
-            elif benchmark.reader_version == 1:
-                yield Question(
-                    row.messages[-1]["content"] if row.prompt is None else row.prompt, benchmark.name
-                )
             else:
                 is_usable = True
                 for text in original_questions(row):
                     yield Question(text, benchmark.name, is_terse=text != row.question)
-        if not is_usable and benchmark.reader_version > 1:
+        if not is_usable:
             raise DataError(f"{benchmark.name}, which is named in 'without', has no usable row{refused}.")
 
 

@@ -35,7 +35,7 @@ from rayflow.sources.base import (
     Layout,
     RowError,
 )
-from rayflow.sources.columns.canonical import UNREAD, Canonical, canonical
+from rayflow.sources.columns.canonical import UNREAD, Canonical
 from rayflow.sources.columns.named import NamedColumns, NamedRow
 from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty
 from rayflow.sources.columns.paths import MISSING, value_at
@@ -55,7 +55,7 @@ from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
 from rayflow.sources.metadata import checks_of, json_text, metadata_of
 from rayflow.sources.options import PromptSource
 from rayflow.sources.plain_rows import PlainRows
-from rayflow.sources.prompt_template import cell, cell_value, read_templated, target_cell, written_target
+from rayflow.sources.prompt_template import cell, cell_value, read_templated, written_target
 from rayflow.sources.published import GYM_REQUEST, gym_request, read_published
 from rayflow.sources.tool_conversations import uses_tools, without_nulls
 from rayflow.storage.paths import as_place
@@ -107,7 +107,7 @@ class RowReader:
                 )
         self._named = NamedColumns(source, with_reward=False)
         is_named = self._own or source.paths or source.prompt_template
-        self._reads_exports = type(self) is RowReader and source.reader_version > 4 and not is_named
+        self._reads_exports = type(self) is RowReader and not is_named
         self._has_prompts = self._is_columnar = False
         is_plain = type(self) is RowReader and prompts_only and look is ignore and PlainRows.fits(source)
         self._plain = PlainRows(source) if is_plain else None
@@ -187,8 +187,7 @@ class RowReader:
 
     def _canonical(self, row: NamedRow, values: dict[str, Any]) -> Canonical:
         """`values` are the row's, without any that were read already."""
-        read = canonical if self._source.reader_version == 1 else read_published
-        plain = partial(read, chat=self._source.chat, verdicts=self._verdicts)
+        plain = partial(read_published, chat=self._source.chat, verdicts=self._verdicts)
         template = self._source.prompt_template
         found = plain(values) if template is None else read_templated(values, template, plain, row.raw)
         row.restore(found.columns)
@@ -197,10 +196,8 @@ class RowReader:
         return found
 
     def _target(self, row: dict[str, Any]) -> str:
-        source, path = self._source, self._named.paths["target"]
-        if source.reader_version > 3 or source.target_list == "all":
-            return written_target(cell_value(path, row), source.target_list == "all", self._is_columnar)
-        return (target_cell if source.reader_version > 2 else cell)(path, row)
+        target = cell_value(self._named.paths["target"], row)
+        return written_target(target, self._source.target_list == "all", self._is_columnar)
 
     def _check_labelled(self, row: dict[str, Any]) -> None:
         if not self._source.require_target or (path := self._named.paths.get("target")) is None:
@@ -217,7 +214,7 @@ class RowReader:
 
     def _is_cut(self, row: NamedRow) -> bool:
         """Whether a row is read by `next_turns`. Preferences whose answers are read have a layout of their own."""
-        if self._own or self._source.reader_version == 1:
+        if self._own:
             return False
         with_tools = has_tools(row.unused)
         if not (self._source.assistant_turns == "each" or with_tools):

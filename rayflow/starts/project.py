@@ -105,7 +105,7 @@ def _sample_prompts(job: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]
     targets = {prompts["train"]["path"]: _TRAIN}
     targets.setdefault(prompts["evaluation"]["path"], _EVALUATION)
     for source in prompts.values():
-        source.pop("reader_version", None)  # it keeps the split that a demo was measured with
+        source.pop("split_rule", None)  # it keeps the split that a demo was measured with
     own = {split: source | {"path": targets[source["path"]]} for split, source in prompts.items()}
     return own, {target: _bundled(source) for source, target in targets.items()}
 

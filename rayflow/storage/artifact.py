@@ -54,7 +54,7 @@ _AFTER_SCORES = ("range", "beta", "select", "pair", "reference", "train")
 """Stages of a run that `rayflow select` makes, or leaves to be made, from stored samples and scores."""
 
 FORMAT = Format("a run", number=2, first=2)
-"""Of `stage.json` and `manifest.json`; a step takes the content of either."""
+"""Of `stage.json` and `manifest.json`."""
 
 WHOLE_BY = ("stage.json", "manifest.json")
 """What is copied last, and deleted first, where a folder cannot be renamed."""
@@ -115,7 +115,7 @@ class Artifact:
 
     @property
     def stored_code(self) -> CodeDigests:
-        """The code that the stage was begun with; empty if it names none, or an earlier version began it."""
+        """The code that the stage was begun with; empty if none is recorded."""
         path = self.folder / CODE
         try:
             return read_json(path) if path.is_file() else {}
@@ -315,7 +315,7 @@ def read_stored(path: Place) -> dict[str, Any]:
         data = read_json(path)
     except ArtifactError as error:
         raise ArtifactError(f"{error} {remedy(path.parent.parent)}") from error
-    return FORMAT.upgraded(data, path)
+    return FORMAT.checked(data, path)
 
 
 def remedy(run: Place) -> str:

@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import Any
 
 from rayflow.errors import ArtifactError
+from rayflow.storage import overlay
 from rayflow.storage.bucket.cache import cache_folder
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.paths import Place, create, names_in, scratch
@@ -36,7 +37,7 @@ def read_json(path: Place) -> dict[str, Any]:
         ArtifactError: missing or not a JSON object.
     """
     try:
-        found = json.loads(path.read_text(encoding="utf-8"))
+        found = json.loads(overlay.text_of(path) or path.read_text(encoding="utf-8"))
     except (OSError, json.JSONDecodeError, UnicodeDecodeError) as error:
         raise ArtifactError(f"{path} cannot be read ({error}).") from error
     if not isinstance(found, dict):

@@ -18,6 +18,7 @@ from typing import TypeAlias
 
 from rayflow.runtime.processes import is_gone, this_process
 from rayflow.runtime.threads import for_all
+from rayflow.storage import overlay
 from rayflow.storage.bucket import cache as bucket_cache
 from rayflow.storage.bucket.path import URL, WIDTH, Bucket
 
@@ -54,8 +55,10 @@ def poll_seconds(place: Place, on_disk: float) -> float:
 def names_in(folder: Place) -> list[str]:
     """What lies right in a folder, in no order; nothing where there is no folder."""
     if isinstance(folder, Bucket):
-        return [each.name for each in folder.iterdir()]
-    return os.listdir(folder) if folder.is_dir() else []
+        names = [each.name for each in folder.iterdir()]
+    else:
+        names = os.listdir(folder) if folder.is_dir() else []
+    return [*names, *overlay.names_in(folder).difference(names)]
 
 
 def write_new(file: Place, data: bytes) -> None:
@@ -133,7 +136,9 @@ def copy(source: Place, target: Place, last: Sequence[str] = ()) -> None:
     def one(name: str) -> None:
         old, new = source / name, target / name
         new.parent.mkdir(parents=True, exist_ok=True)
-        if isinstance(new, Bucket):
+        if (text := overlay.text_of(old)) is not None:
+            write_new(new, text.encode())
+        elif isinstance(new, Bucket):
             new.copy_of(old, entries[name]) if isinstance(old, Bucket) else new.upload(old)
         elif isinstance(old, Bucket):
             with new.open("wb") as sink:

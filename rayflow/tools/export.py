@@ -16,7 +16,7 @@ from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.rounds.history import say_result
+from rayflow.pipeline.result import say_source
 from rayflow.pipeline.stages.base import read_table
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import ORIGINS, as_group, pair_schema, pair_table, trl_rows
@@ -38,7 +38,7 @@ def export(folder: Place, format: str, output: Place | None, console: Console) -
     if format != "trl":
         raise ConfigError(f"Unknown export format '{format}'. Known: trl.")
     plan = open_plan(folder)
-    say_result(folder, console)
+    say_source(folder, console)
     if "pair" not in plan.artifacts:
         raise responses_are_given(plan, "pairs", folder)
     assert isinstance(plan.config, RunConfig)

@@ -18,8 +18,10 @@ import pyarrow.compute as pc
 
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pipeline.plan import SOURCE_PREFIX, stored_stages
-from rayflow.pipeline.rounds.history import result_run, round_folders
-from rayflow.pipeline.run_dir import no_job, stored_choice
+from rayflow.pipeline.result import result_run
+from rayflow.pipeline.rounds.history import round_folders
+from rayflow.pipeline.run_dir import no_job
+from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.reward.serving import scorer_of
 from rayflow.refresh.table.delta import PreferenceTable
@@ -130,8 +132,8 @@ def trace(folder: Place, text: str) -> dict[str, Any]:
         records[validation.name] = _record(validation, set_aside[0])
     elif trained is not None and own:
         records["train"] = _record(trained, None)
-        if (choice := stored_choice(folder)).get("candidates"):
-            records["train"]["chosen"] = {key: choice[key] for key in ("learning_rate", "scale")}
+        if (verdict := read_verdict(folder)) and verdict.candidates:
+            records["train"]["chosen"] = {"learning_rate": verdict.learning_rate, "scale": verdict.scale}
     told = columns or asked.get("eval-prompts", {})
     return {
         "id": text,
@@ -341,8 +343,7 @@ def trace_row(path: Place, version: int | None, text: str) -> dict[str, Any]:
 
     Returns:
         As `trace`, with `table` (name, version, and the day and try that computed the row) instead
-        of `run`; in `stages` the parts of the recipe, whose settings the versions' records hold. Those of a record
-        that an older rayflow wrote are empty.
+        of `run`; in `stages` the parts of the recipe, whose settings the versions' records hold.
 
     Raises:
         ArtifactError: not a refresh's folder, or a version that does not exist or that retention removed.

@@ -20,7 +20,7 @@ from rayflow.errors import ArtifactError, ConfigError, ModelError
 from rayflow.models.device_map import bytes_over
 from rayflow.models.resolve import base_of, read_config
 from rayflow.pipeline.plans.stored import open_plan, served_run
-from rayflow.pipeline.rounds.history import say_result
+from rayflow.pipeline.result import keeps_start, result_note, say_result
 from rayflow.pipeline.rounds.weights import stored_model
 from rayflow.runtime.hardware import torch_dtype
 from rayflow.storage.paths import Place
@@ -56,6 +56,8 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, con
     from rayflow.training.dataset import GroupFile
     from rayflow.training.scorers import ResponseScorer
 
+    if keeps_start(folder):
+        raise ArtifactError(result_note(folder))
     plan = open_plan(served_run(folder))
     trained = plan.artifacts["train"]
     adapter = str(stored_model(trained))

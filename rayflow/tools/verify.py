@@ -121,7 +121,7 @@ def _damage_of_model(artifact: Artifact) -> list[str]:
         return [f"{model / CHECKSUMS} is missing, so the model cannot be verified."]
     if damaged := damaged_files(model, remembered=False):
         return [f"{model / name} does not match its checksum." for name in damaged]
-    # Checksums show only that nothing has changed since saving. Earlier versions saved some models wrongly.
+    # Checksums show only that nothing has changed since saving. The model may have been saved wrongly.
     return [f"The model was saved incorrectly. {problem}." for problem in weight_problems(model)]
 
 

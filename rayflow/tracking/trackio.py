@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.errors import MissingPackageError
 from rayflow.tracking.base import TrackedRun
@@ -29,7 +28,7 @@ class Trackio:
         kind: str = "trackio"
         project: str = "rayflow"
         space: str | None = None
-        private: Annotated[bool, Earlier(absent=True)] = True
+        private: bool = True
 
     def __init__(self, options: Config) -> None:
         self.options = options

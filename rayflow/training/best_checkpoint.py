@@ -85,7 +85,8 @@ class Chooser:
         if not prompts:
             raise DataError("No validation prompt has a scored response. See the training logs.")
         enough = asked - prompts <= self._judge.max_failed_fraction * asked
-        self._rates[step] = float(wins / prompts) if enough else -math.inf
+        # The baseline has a score for every prompt that is asked, so a failure is the checkpoint's own loss.
+        self._rates[step] = float(wins / asked) if enough else -math.inf
         if self._backend.rank == 0:
             self._delete_beaten(step)
         return {NUM_PROMPTS: float(prompts)} | ({WIN_RATE: self._rates[step]} if enough else {})

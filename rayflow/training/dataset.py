@@ -36,8 +36,8 @@ _SCHEMA = pa.schema(
         ),  # response after response; null where the loss reads none
     ]
 )
-_EARLIER = tuple(pa.schema(list(_SCHEMA)[:-missing]) for missing in (1, 2, 3))
-"""Files of earlier versions, from which a training may go on: the last columns are not there."""
+_NARROWER = tuple(pa.schema(list(_SCHEMA)[:-missing]) for missing in (1, 2, 3))
+"""Files of a narrower layout, from which a training may go on: the last columns are not there."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -207,7 +207,7 @@ class GroupFile:
             reader = pa.ipc.open_file(pa.memory_map(str(local(self.path))))
         except (OSError, pa.ArrowInvalid) as error:
             raise DataError(f"Training data '{self.path}' cannot be read: {error}") from error
-        if reader.schema not in (_SCHEMA, *_EARLIER):
+        if reader.schema not in (_SCHEMA, *_NARROWER):
             raise DataError(f"'{self.path}' is not a file of training groups: its columns differ.")
         self._batches = [reader.get_batch(i) for i in range(reader.num_record_batches)]
         self._ends = np.cumsum([batch.num_rows for batch in self._batches], dtype=np.int64)

@@ -15,7 +15,6 @@ from pydantic import (
     model_validator,
 )
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import STORED, LossOptions, Options
 
 Objective = Literal["policy", "reward", "ranker"]
@@ -40,6 +39,8 @@ Fault = Literal[
     "copying",
     "off_topic",
     "loops",
+    "echo",
+    "truncation",
     "empty",
     "identical",
     "ordinary_shortening",
@@ -56,8 +57,9 @@ class LimitOptions(Options):
     Attributes:
         max_drift: KL(start || trained) on ordinary prompts, in nats per token. 0.05 is about 5% of perplexity.
         max_guard_rise: the rise in the fraction of responses that fail a guard of a reward.
-        max_fault_rise: the rise in the fraction of responses that are repetitive, copied, off topic, empty or
-            identical, and in the repetition on ordinary prompts.
+        max_fault_rise: the rise in the fraction of responses that are truncated, loop or echo the prompt, under
+            every reward; of those that are copied, off topic, empty or identical; and in the repetition on ordinary
+            prompts. With null, the first three are warnings.
         max_phrase_rise: the rise in the fraction of responses that share four words which are not in their prompt.
         min_length_ratio: the mean response length relative to the baseline's, on the task and on ordinary prompts.
         allow: faults that are only warnings. Those on ordinary prompts begin with `ordinary_`.
@@ -65,14 +67,15 @@ class LimitOptions(Options):
             gain. If unset, `shortening` where you set `min_length_ratio`, and `copying` where you set `max_fault_rise`.
     """
 
+    BINDING_IF_SET: ClassVar[frozenset[str]] = frozenset(MAY_BE_WANTED.values())
+
     max_drift: float | None = Field(default=0.05, gt=0)
     max_guard_rise: float | None = Field(default=0.1, ge=0, le=1)
-    # An empty `Earlier` keeps a submitted configuration from writing the default out, as if the user had set it.
-    max_fault_rise: Annotated[float | None, Earlier()] = Field(default=0.15, ge=0, le=1)
+    max_fault_rise: float | None = Field(default=0.15, ge=0, le=1)
     max_phrase_rise: float | None = Field(default=0.25, gt=0, le=1)
-    min_length_ratio: Annotated[float | None, Earlier()] = Field(default=0.66, ge=0, le=1)
-    allow: Annotated[tuple[Fault, ...], Earlier(absent=[])] = ()
-    enforce: Annotated[tuple[Literal["copying", "shortening"], ...], Earlier(absent=[*MAY_BE_WANTED])] = ()
+    min_length_ratio: float | None = Field(default=0.66, ge=0, le=1)
+    allow: tuple[Fault, ...] = ()
+    enforce: tuple[Literal["copying", "shortening"], ...] = ()
 
     @model_validator(mode="after")
     def _written_limits_are_enforced(self) -> LimitOptions:
@@ -98,8 +101,8 @@ class LimitOptions(Options):
 class ChoiceOptions(Options):
     """Model selection by win rate on validation prompts, under the first of `evaluate.rewards` or else the reward.
 
-    A checkpoint is not selected if more than `max_failed_fraction` of these prompts have no score, because its win
-    rate is not comparable with the others.
+    A prompt without a score counts as a loss. A checkpoint is not selected if that is more than `max_failed_fraction`
+    of the prompts.
 
     Attributes:
         every_steps: evaluate each training after this many optimizer steps and at its end, and keep its best
@@ -123,15 +126,15 @@ class ChoiceOptions(Options):
     patience: int | None = Field(default=None, gt=0)
     num_samples: int = Field(default=4, gt=0)
     baseline: Literal["target", "sft"] = "target"
-    limits: Annotated[LimitOptions | None, Earlier(absent=None)] = None
-    scales: Annotated[tuple[Annotated[float, Field(gt=0, lt=1)], ...], Earlier(absent=[0.7, 0.5, 0.3])] = (
+    limits: LimitOptions | None = None
+    scales: tuple[Annotated[float, Field(gt=0, lt=1)], ...] = (
         0.7,
         0.5,
         0.3,
     )
-    first_rate: Annotated[float | None, Earlier(absent=None)] = Field(default=None, gt=0)
-    max_trainings: Annotated[int | None, Earlier(absent=5)] = Field(default=None, gt=0)
-    validate_models: Annotated[bool, Earlier(absent=True)] = True
+    first_rate: float | None = Field(default=None, gt=0)
+    max_trainings: int | None = Field(default=None, gt=0)
+    validate_models: bool = True
 
     @model_validator(mode="after")
     def _fits(self) -> ChoiceOptions:
@@ -229,8 +232,8 @@ class TrainOptions(Options):
     weight_decay: float = Field(default=0.0, ge=0)
     max_grad_norm: float = Field(default=1.0, ge=0)
     optimizer: Literal["adamw", "adafactor"] = "adamw"
-    precision: Annotated[Precision | None, Earlier(null="bfloat16")] = None
-    rounding: Annotated[Rounding, Earlier(absent="stochastic")] = "stochastic"
+    precision: Precision | None = None
+    rounding: Rounding = "stochastic"
     micro_batch_tokens: Annotated[int, Field(ge=1), _or_auto(PositiveInt)] = 2048
     gradient_checkpointing: Annotated[bool, _or_auto(bool)] = False
     share_prompt: Literal["auto"] | bool = "auto"
@@ -239,9 +242,9 @@ class TrainOptions(Options):
     checkpoint_every_steps: int = Field(default=50, ge=0)
     keep_checkpoints: int = Field(default=2, ge=1)
     choose: ChoiceOptions | None = None
-    adapter: Annotated[AdapterOptions | None, Earlier(absent=None)] = None
-    stay_close: Annotated[float, Earlier(absent=0.0)] = Field(default=0.0, ge=0)
-    stay_close_seed: Annotated[int, Earlier(absent=0)] = Field(default=0, ge=0)
+    adapter: AdapterOptions | None = None
+    stay_close: float = Field(default=0.0, ge=0)
+    stay_close_seed: int = Field(default=0, ge=0)
 
     @property
     def rates(self) -> tuple[float, ...]:

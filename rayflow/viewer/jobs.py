@@ -9,11 +9,11 @@ from typing import Any
 
 from rayflow.core import formatting as words
 from rayflow.errors import ArtifactError
-from rayflow.pipeline.progress.status_owner import owner_of
-from rayflow.pipeline.rounds.history import result_run
+from rayflow.pipeline.result import result_run
 from rayflow.pipeline.status import read_status
 from rayflow.runtime.threads import ahead
 from rayflow.storage.files import read_json
+from rayflow.storage.owner import owner_of
 from rayflow.storage.paths import Place, names_in, width_of
 from rayflow.viewer.stages import STAGE_DIRECTORY
 

@@ -14,9 +14,9 @@ from rayflow.core import formatting as words
 from rayflow.core.outcomes import RIGHT_REWARD, TOLERANCE
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.progress.status_file import StageStatus
-from rayflow.pipeline.progress.status_owner import owner_of
 from rayflow.pipeline.status import begun_stages, lost_node_notes
 from rayflow.refresh.folder import RefreshFolder
+from rayflow.storage.owner import owner_of
 from rayflow.storage.paths import Place
 from rayflow.viewer import jobs, text
 from rayflow.viewer.address import PAGE_SIZE, Address

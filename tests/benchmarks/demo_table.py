@@ -9,9 +9,9 @@ import numpy as np
 
 from rayflow.core.rows import Responses
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.rounds.history import result_run
-from rayflow.pipeline.run_dir import stored_choice
+from rayflow.pipeline.result import result_run
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.rewards.additions import has_new_name, num_new_words, num_repeated_words
 from rayflow.rewards.length import is_one_sentence
 from rayflow.storage.artifact import each_shard
@@ -36,5 +36,5 @@ if __name__ == "__main__":
     print("|---" * 7 + "|", f"| before | {cells(runs[0], 'eval-sample-sft')} | |", sep="\n")
     for run in runs:
         print(
-            f"| {run.name} | {cells(run, 'eval-sample-policy')} | {stored_choice(result_run(run))['verdict']} |"
+            f"| {run.name} | {cells(run, 'eval-sample-policy')} | {read_verdict(result_run(run)).outcome} |"
         )

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from pydantic import TypeAdapter
 
-from rayflow.core.compatibility import as_given
+from rayflow.config.load import as_given
 from rayflow.core.options import MemberOptions, build
 from rayflow.core.rows import Responses
 from rayflow.evaluation.drift import Drift
@@ -41,7 +41,7 @@ def checked(
     def row(i: int, text: str) -> Responses:
         return Responses(
             prompt_id=str(i),
-            prompt=f"Describe town{i} in a few words",
+            prompt=f"Describe town{i} in a few words for me",
             messages=(),
             target=None,
             metadata=json.dumps(columns(i)),

@@ -9,6 +9,7 @@ from rayflow.core.stats import sign_flip_p
 from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.constant import Constant
 from rayflow.evaluation.verdict import Comparison, Outcome, deciding_comparisons, model_verdict
+from rayflow.pipeline.verdict.record import StoredVerdict
 from rayflow.refresh.model.gate import standing_objections
 
 SIZES = [8, 20, 50, 200, 1000]
@@ -20,16 +21,21 @@ REWARDS = {
 }
 
 
-def comparison(policy, baseline, **more):
-    """Of rewards [prompts] or [prompts, responses]."""
+def comparison(policy, baseline, num_failed=0, **more):
+    """Of rewards [prompts] or [prompts, responses]. On the failed prompts, the baseline has its first ones' rewards."""
     after, before = (np.asarray(each, float).reshape(len(each), -1) for each in (policy, baseline))
+    failed = {str(len(after) + place) for place in range(num_failed)}
+    after, before = (
+        np.concatenate([after, 0 * after[:num_failed]]),
+        np.concatenate([before, before[:num_failed]]),
+    )
     signs = np.sign(after[:, :, None] - before[:, None, :])
     columns = np.stack(
         [(signs.mean((1, 2)) + 1) / 2, (signs == 0).mean((1, 2)), after.mean(1), before.mean(1)], 1
     )
     rows = [
         Verdict(
-            prompt_id="",
+            prompt_id=str(place),
             win_rate=wins,
             tie_rate=ties,
             policy_reward=new,
@@ -37,9 +43,9 @@ def comparison(policy, baseline, **more):
             policy_tokens=1,
             baseline_tokens=1,
         )
-        for wins, ties, new, old in columns.tolist()
+        for place, (wins, ties, new, old) in enumerate(columns.tolist())
     ]
-    return Comparison(rows=rows, num_resamples=500, **more)
+    return Comparison(rows=rows, failed=failed, num_resamples=500, **more)
 
 
 def decided(policy, baseline, **more):
@@ -52,8 +58,8 @@ def classified(answers, labels):
     return decided(right, 0 * right, constant=Constant(("ok",), commonest, right))
 
 
-def as_choice(verdict):
-    return {"verdict": verdict.outcome, "reasons": verdict.reasons, "broken": verdict.broken}
+def stored(verdict, **more):
+    return StoredVerdict(outcome=verdict.outcome, reasons=verdict.reasons, broken=verdict.broken, **more)
 
 
 @pytest.mark.parametrize(
@@ -114,8 +120,25 @@ def test_six_prompts_without_a_tie_suffice():
 def test_the_gain_must_survive_the_models_own_failures():
     after, before = np.arange(382) < 290, np.arange(382) < 282
     assert decided(after, before).outcome == Outcome.BETTER
-    assert list(decided(after, before, num_failed=18).reasons) == [Rule.FAILURES]
+    assert list(decided(after, before, num_failed=18).reasons) == [Rule.FAILURES, Rule.NO_GAIN]
+    assert decided(after, before, num_failed=60).outcome == Outcome.WORSE
     assert decided(after, 0 * before, num_failed=18).outcome == Outcome.BETTER
+
+
+def test_the_missed_loss_is_the_lower_end_of_the_interval():
+    """34 prompts cannot see nine points. The golden value is Bonett and Price's interval for 3 gains and 6 losses."""
+    after, before = np.array([1] * 3 + [0] * 6 + [1] * 25), np.array([0] * 3 + [1] * 6 + [1] * 25)
+    mean = (4 - 7) / 36
+    low = mean - 1.959964 * np.sqrt((11 / 36 - mean**2) / 36)
+    assert decided(after, before).outcome == Outcome.UNCLEAR
+    assert comparison(after, before, is_binary=True).missed_loss == pytest.approx(-low, abs=0.005)
+    assert comparison([1] * 20, [1] * 20, is_binary=True).missed_loss > 0.1  # ties prove little too
+    assert comparison([1] * 20, [0] * 20, is_binary=True).missed_loss == 0
+
+
+def test_a_loss_to_the_original_model_makes_a_gain_worse():
+    verdict = model_verdict([comparison([1] * 9, [0] * 9)], {}, original_loss="The mean reward fell.")
+    assert (verdict.outcome, list(verdict.reasons)) == (Outcome.WORSE, [Rule.ORIGINAL_LOSS])
 
 
 def test_equal_rewards_or_only_seen_prompts_measure_nothing():
@@ -167,7 +190,7 @@ def test_a_night_with_the_defaults_never_disagrees_with_its_run():
         verdict = model_verdict(
             [comparison(*rewards, num_failed=trial % 4)], broken, [] if trial % 7 else ["gsm8k"]
         )
-        is_held_back = any(standing_objections(as_choice(verdict), PromoteOptions(), "evaluate.limits"))
+        is_held_back = any(standing_objections(stored(verdict), PromoteOptions(), "evaluate.limits"))
         assert is_held_back == (verdict.outcome != Outcome.BETTER)
         seen.add(verdict.outcome)
     assert seen == set(Outcome)

@@ -148,7 +148,7 @@ def training(tiny_model):
 def test_a_run_gives_its_template_system_message_and_reward(tiny_model, capsys):
     run = rayflow.run(training(tiny_model))
     trained_on = ASKED[0]
-    assert f"rayflow generate {run.folder} --data" in capsys.readouterr().out
+    assert "Apply it" not in capsys.readouterr().out  # its verdict is not "better"
     assert "Be brief." in trained_on and "Be brief." in (run.model / "README.md").read_text()
     for source in (run, run.model):
         assert generated(["n0"], source=source, settings={})[0]["response"] == trained_on

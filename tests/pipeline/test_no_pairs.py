@@ -21,6 +21,10 @@ from tests.pipeline.helpers import run_data, with_settings
 EVEN = {"kind": "rule", "function": "tests.pipeline.conftest:even"}
 
 
+def has_many_words(prompt: str, response: str) -> float:
+    return float(len(response.split()) > 10)
+
+
 @pytest.mark.parametrize(
     ("select", "num_candidates", "said"),
     [
@@ -59,6 +63,48 @@ def test_a_run_whose_responses_are_all_tied_stops_behind_its_pairs(settings: dic
     assert (config.root / "05-pair" / "manifest.json").exists()
     assert not (config.root / "06-reference").exists()
     job.run(config, Console(quiet=True), until="select")  # for who wants to look at what there is
+
+
+def error_of(settings: dict, **changes: Any) -> str:
+    """Of the stages up to the pairs; "" if there are pairs."""
+    plan, _ = run_data(with_settings(settings, **changes), force=("sample",))
+    try:
+        plan.stages["pair"].check_all(plan.artifacts["pair"])
+    except StageError as error:
+        return str(error).partition(" Nothing after ")[0]
+    return ""
+
+
+def settings_in(message: str) -> set[str]:
+    return set(re.findall(r"\b(?:sample|select|pair)[.:_] ?\w+", message.partition("too few.")[2]))
+
+
+@pytest.mark.long
+def test_the_error_names_truncation_and_the_common_reward_and_its_advice_works(settings: dict) -> None:
+    def error(max_tokens: int) -> str:
+        reward = {"kind": "rule", "function": f"{__name__}:has_many_words"}
+        sample = settings["sample"] | {"max_tokens": max_tokens}
+        return error_of(settings, sample=sample, reward=reward, select="all", pair="best_worst")
+
+    message = error(1)
+    assert "Every response has the reward 0. 100% of the responses were truncated." in message
+    assert settings_in(message) == {"sample.max_tokens", "sample.stop"}
+    assert error(200) == ""
+
+
+@pytest.mark.long
+def test_tied_rewards_get_no_advice_on_selection_or_pairing(settings: dict) -> None:
+    message = error_of(settings, reward=EVEN, sample=settings["sample"] | {"max_tokens": 200})
+    assert "Every response has the reward" in message and "try-reward" in message
+    assert settings_in(message) == {"sample.num_candidates", "sample.temperature"}
+
+
+@pytest.mark.long
+def test_where_rewards_differ_the_error_names_the_setting_that_dropped_the_pairs(settings: dict) -> None:
+    settings = settings | {"select": "all", "sample": settings["sample"] | {"max_tokens": 200}}
+    message = error_of(settings, pair={"kind": "gap", "tau": 1000})
+    assert "the pairing 'gap' kept no pair: lower pair.eta." in message
+    assert error_of(settings, pair={"kind": "gap", "tau": 1000, "eta": 0.5}) == ""
 
 
 @pytest.mark.parametrize("suffix", ["jsonl", "parquet"])

@@ -225,12 +225,9 @@ def test_a_file_that_breaks_off_leaves_nothing_behind(path: Path) -> None:
 
 def test_a_stage_that_was_begun_with_another_reading_is_not_continued(tmp_path: Path) -> None:
     path = Path(written(tmp_path / "ifeval.jsonl", IFEVAL, IFEVAL | {"prompt": "Describe a hill."}))
-    artifact = run(stage(path, Prompt, reader_version=1), tmp_path / "01-prompts")
-    first = artifact.shards.read(0).drop_columns("metadata")  # as earlier versions wrote it
+    artifact = run(stage(path, Prompt), tmp_path / "01-prompts")
+    other = artifact.shards.read(1)
     artifact.shards.forget([0, 1])
-    artifact.shards.write(0, first)
+    artifact.shards.write(0, other)
     with pytest.raises(ArtifactError, match="another reading"):
         run(stage(path, Prompt), artifact.folder)
-    run(stage(path, Prompt, reader_version=1), artifact.folder)
-    assert artifact.shards.read(1)["prompt"].to_pylist() == ["Describe a hill."]
-    assert artifact.shards.read(1).column_names == first.column_names

@@ -68,7 +68,7 @@ def test_each_round_starts_from_the_policy_of_the_one_before(finished: tuple, ti
     assert second.evaluate.baseline_model == tiny_model
     summary = read_json(root / "summary.json")
     assert [each["round"] for each in summary["rounds"]] == [1, 2]
-    assert re.search(r"round 2: reward [\d.]+, win rate", text)
+    assert re.search(r"round 2: reward [\d.]+ \(start [\d.]+\), win rate", text)
 
 
 def test_the_reference_may_stay_the_original(settings: dict, tiny_model: str) -> None:
@@ -89,7 +89,7 @@ def test_a_round_without_resampling_learns_from_the_same_files(settings: dict) -
 def test_a_second_call_computes_nothing(finished: tuple) -> None:
     root, _, settings = finished
     before = {path: path.stat().st_mtime_ns for path in root.rglob("manifest.json")}
-    assert len(list(root.glob("round-*/*/manifest.json"))) == 2 * 18
+    assert len(list(root.glob("round-*/*/manifest.json"))) == 2 * 24
     run(settings)
     assert {path: path.stat().st_mtime_ns for path in root.rglob("manifest.json")} == before
 

@@ -123,8 +123,8 @@ def test_the_printed_pair_is_one_that_turned_right_by_a_binary_second_opinion(tm
         )
     plan, summary = run(settings)
     data = collect(plan)
-    example, check = data.verdict.checked.example, summary["second_opinions"]["check"]
-    assert data.verdict.checked.total.policy_right == pytest.approx(check["policy_reward"])
+    example, check = data.checked.example, summary["second_opinions"]["check"]
+    assert data.checked.total.policy_right == pytest.approx(check["policy_reward"])
     assert letters("", example.baseline_response) <= 0.5 < letters("", example.policy_response)
     assert "were wrong and are now right" in typical_sample(data)
 
@@ -297,17 +297,12 @@ def test_a_reward_of_pure_noise_gives_no_better_model_in_nine_of_ten_seeds(tmp_p
     assert any(each["learning_rate"] for each in choices)  # chance has won on the validation prompts
 
 
-def test_qlora_stays_close_to_the_quantized_model_unless_an_earlier_version_began_the_run(
-    tmp_path, tiny_model
-):
+def test_qlora_stays_close_to_the_quantized_model(tmp_path, tiny_model):
     config = RunConfig.model_validate(
         settings_of(tmp_path, tiny_model, adapter={"base": "4bit"}, stay_close=1, precision="bfloat16")
     )
     stages = build_run_plan(config).stages
     assert (stages["stay-logprobs"].precision, stages["drift-logprobs"].precision) == ("4bit", "bfloat16")
-    config.root.mkdir(parents=True)
-    (config.root / "run.json").write_text('{"version": "0.4.0"}')
-    assert build_run_plan(config).stages["stay-logprobs"].precision == "bfloat16"
 
 
 @pytest.mark.long

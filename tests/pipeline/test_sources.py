@@ -370,7 +370,7 @@ def test_the_policy_is_evaluated_locally_and_rounds_reuse_the_teacher(
     }
     config = mixed(settings, server, other, **changes)
     finished_run(config)
-    assert len(server.paid) == NUM_PROMPTS
+    assert len(server.paid) == NUM_PROMPTS - 1  # one is set aside to compare the rounds
     for name in ("round-1", "round-2"):
         summary = json.loads((config.root / name / "summary.json").read_text())
         assert [each["name"] for each in summary["origins"]["sources"]] == ["teacher", "small", "policy"]

@@ -12,7 +12,7 @@ import rayflow
 from rayflow.cli.app import app
 from rayflow.engines.base import Generation
 from rayflow.engines.fake import FakeEngine
-from rayflow.errors import ConfigError
+from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.status import read_status
 from rayflow.tools.lineage import lineage_lines, trace
 
@@ -72,7 +72,9 @@ def test_a_wrong_answer_ties_with_an_unfinished_trace_and_a_worse_model_is_not_o
     summary, said = run(respond)
     assert (summary["choice"]["verdict"], summary["evaluation"]["win_rate"]) == ("worse", 0.4)
     assert "The trained model is worse" in said and "Serve it" not in said
-    assert "serve it" not in Path("runs/r/report.html").read_text() and "Its verdict: worse" in published()
+    assert "serve it" not in Path("runs/r/report.html").read_text()
+    with pytest.raises(ArtifactError, match="is worse than its starting model. The model wins 40.0%"):
+        published()
 
 
 def own_reward(prompt, response, target):
@@ -110,13 +112,16 @@ def test_a_models_own_failures_count_against_it(run):
         return str(i * (i < (127 if trained else 120)))
 
     summary, _ = run(respond, {"max_failed_fraction": 0.5})
-    assert summary["evaluation"]["excludes_half"] and list(summary["choice"]["reasons"]) == ["failures"]
+    assert summary["evaluation"]["excludes_half"] and list(summary["choice"]["reasons"]) == [
+        "failures",
+        "no_gain",
+    ]
 
 
 def test_a_search_under_a_blind_reward_says_so_and_keeps_a_trained_model(run):
     summary, said = run(lambda i, trained: "no match", SEARCH)
     assert summary["choice"]["verdict"] == "could not be measured" and summary["choice"]["learning_rate"]
-    assert said.index("cannot tell the models apart") < said.index("✓ train") and "Serve it" in said
+    assert said.index("cannot tell the models apart") < said.index("✓ train") and "Serve it" not in said
 
 
 def test_a_copy_of_the_start_is_neither_evaluated_nor_called_trained(run):
@@ -132,11 +137,15 @@ def test_a_round_that_adds_nothing_keeps_the_gain_of_the_one_before(run):
     second = job["rounds"][1]["choice"]
     assert (job["best_round"], second["better"], second["learning_rate"]) == (1, True, None)
     assert summary["choice"] == job["rounds"][0]["choice"]
-    assert "round 2: reward 1, win rate 100.0%" in said and "The trained model is better" in published()
+    assert (
+        "round 2: reward 1.00 (start 0.00), win rate 100.0%" in said
+        and "The trained model is better" in published()
+    )
 
 
 def test_the_best_round_is_published(run):
-    _, said = run(lambda i, trained: str(i * ("round-1" in trained if trained else i % 2)), {"rounds.num": 2})
+    changes = {"rounds.num": 2, "evaluate.validation": {"num_prompts": 10, "num_samples": 1}}
+    _, said = run(lambda i, trained: str(i * ("round-1" in trained if trained else i % 2)), changes)
     assert "Discarded." in said and "Round 1 is the best of 2 rounds" in said
     assert "round-1, the best of 2 finished rounds" in " ".join(published().split())
 

@@ -27,8 +27,5 @@ def test_a_night_returns_its_entry(nightly: Nightly, capsys: pytest.CaptureFixtu
         rayflow.refresh(settings, date="tomorrow")
 
 
-def test_the_function_can_be_pickled_and_is_still_the_package() -> None:
-    from rayflow.refresh import history
-
+def test_the_function_can_be_pickled() -> None:
     assert pickle.loads(pickle.dumps(rayflow.refresh)) is rayflow.refresh
-    assert rayflow.refresh.history is history

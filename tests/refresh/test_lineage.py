@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 
 from rayflow.cli.app import app
 from rayflow.errors import ArtifactError, ConfigError, DataError
+from rayflow.refresh import execute
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.recipe import recipe_of
 from rayflow.tools.lineage import trace_row
@@ -56,7 +57,7 @@ def test_a_pair_is_told_with_the_settings_that_made_it_though_its_run_is_gone(ni
 
 def test_the_settings_of_a_record_are_those_of_its_fingerprints(refreshed: Nightly) -> None:
     record = refreshed.root.record(refreshed.root.latest)
-    assert recipe_of(record.settings).to_dict() == record.recipe
+    assert recipe_of(record.settings, {}).to_dict() == record.recipe
     assert {key: refreshed.rows()[0][key] for key in record.recipe} == record.recipe
 
 
@@ -102,10 +103,10 @@ def test_what_was_written_before_a_change_is_recorded_as_it_was_made(
 ) -> None:
     """Killed between writing and judging, and gone on with under another reward."""
     with monkeypatch.context() as patch:
-        patch.setattr("rayflow.refresh.execute.examine", lambda *_: 1 / 0)
+        patch.setattr(execute, "examine", lambda *_: 1 / 0)
         with pytest.raises(ZeroDivisionError):
             nightly.run(DAYS[0])
     assert nightly.run(DAYS[0], "reward.function=tests.pipeline.conftest:raises") == 0
     (record,) = nightly.root.records()
     assert {row["reward"] for row in nightly.rows()} == {record.recipe["reward"]}
-    assert recipe_of(record.settings).to_dict() == record.recipe
+    assert recipe_of(record.settings, {}).to_dict() == record.recipe

@@ -122,6 +122,7 @@ def test_the_serving_command_is_the_one_that_works_in_the_installed_build(
 
 def test_a_model_that_was_trained_in_float32_is_served_in_float32(settings):
     settings["train"]["precision"] = "float32"
+    del settings["prompts"]["evaluation"]  # a model that is not better gets no command
     plan = finished_run(RunConfig.model_validate(settings))
     folder = plan.artifacts["train"].folder / "model"
     assert model_card.serve_command(folder).endswith(" --dtype float32")

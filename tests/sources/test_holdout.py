@@ -100,10 +100,10 @@ def test_a_row_without_its_unit_fails(tmp_path):
 
 
 def test_a_range_of_the_training_file_is_hashed_like_it():
-    train = {"path": "a.jsonl", "hash_range": [0, 0.9], "reader_version": 2, "split_by": "task"}
+    train = {"path": "a.jsonl", "hash_range": [0, 0.9], "split_rule": "exact", "split_by": "task"}
     held_out = {"path": "a.jsonl", "hash_range": [0.9, 1]}
     options = PromptOptions.model_validate({"train": train, "evaluation": held_out})
-    assert (options.evaluation.reader_version, options.evaluation.split_by) == (2, "task")
+    assert (options.evaluation.split_rule, options.evaluation.split_by) == ("exact", "task")
 
 
 def test_a_reward_models_held_out_prompts_have_no_copy_in_training(tmp_path):

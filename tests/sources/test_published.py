@@ -122,20 +122,6 @@ def test_parquet_and_csv_give_the_same_prompt_and_structure(tmp_path: Path, row:
             assert not isinstance(value, list | dict) or len(made.columns[name]) == len(value)
 
 
-def test_the_first_reader_stays_as_it_was_also_inside_a_mix(tmp_path: Path) -> None:
-    rows = (IFEVAL, HUMANEVAL, MT_BENCH, MBPP)
-    mix = [{"path": written(tmp_path / f"{i}.jsonl", row)} for i, row in enumerate(rows)]
-    old = PromptSource(mix=mix, reader_version=1)
-    ifeval, humaneval, mt_bench, mbpp = read(old, Prompt)
-    assert (ifeval.prompt, humaneval.prompt, humaneval.target) == (
-        IFEVAL["prompt"],
-        HUMANEVAL["prompt"],
-        None,
-    )
-    assert mt_bench.target == "Now in five words." and isinstance(mbpp, Failure)
-    assert old.identity() == PromptSource(mix=mix).identity()
-
-
 def left_out(folder: Path, benchmark: dict, *rows: dict) -> list[bool]:
     parts = [{"path": written(folder / f"{i}.jsonl", row)} for i, row in enumerate(rows)]
     source = PromptSource(mix=parts, without=[written(folder / "benchmark.jsonl", benchmark)])

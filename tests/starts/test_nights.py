@@ -15,7 +15,7 @@ from rayflow.cluster.package import pack
 from rayflow.config import load_config
 from rayflow.config.load import as_overrides
 from rayflow.config.refresh import RefreshConfig
-from rayflow.errors import ConfigError
+from rayflow.errors import ArtifactError, ConfigError
 from rayflow.sources.metadata import json_text
 from rayflow.tools.publish.contents import Wishes, contents_of
 from tests.rewards.conftest import pad_is_eos_model  # noqa: F401
@@ -131,7 +131,12 @@ def test_a_start_goes_through_two_nights(start, project, tiny_model, tmp_path, r
     run = rayflow.run(
         "run.yaml", settings | {"model": tiny_model, "train.learning_rate": 1e-5}, until="train"
     )
-    assert "Serve it:" in "".join(capsys.readouterr())
+    is_round = (run.folder / "round-1").exists()
+    assert ("Serve it:" in "".join(capsys.readouterr())) != is_round
+    if is_round:  # nothing has judged its model yet
+        with pytest.raises(ArtifactError, match="has no result yet"):
+            rayflow.refresh("night.yaml", settings, date=DAYS[0], quiet=True)
+        settings["model"] = str(run.folder / "round-1")
 
     nights = []
     for day in DAYS:

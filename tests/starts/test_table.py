@@ -171,6 +171,11 @@ def test_answers_that_copy_from_the_prompt_get_less_training(answer, training):
     assert (config.train.num_epochs, config.train.learning_rate) == training
 
 
+def test_a_specialist_may_drift_but_not_loop():
+    limits = initialized(f"Thank you, we have sent parcel {i} again." for i in range(200))[1].limits
+    assert (limits.max_drift, limits.max_fault_rise, limits.allow) == (None, 0.15, ("ordinary_loops",))
+
+
 def test_the_labels_are_those_of_the_whole_column():
     output, config = initialized(["Billing"] * 3000 + ["Billing."] + ["IT"] * 3000 + ["Shipping"] * 50, "csv")
     assert "one of: Billing, IT, Shipping." in output and config.reward.ignore_punctuation

@@ -28,7 +28,7 @@ from tests.stored.make import MADE_IN
 HERE = Path(__file__).parent
 VERSIONS = sorted(path.stem for path in HERE.glob("*.json"))
 """The released versions, by their commits."""
-NEWEST = "d17f23c1"
+NEWEST = "11a1fc11"
 _TEXTS = {".json", ".jsonl", ".yaml", ".txt", ".log"}
 
 

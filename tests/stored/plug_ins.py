@@ -1,4 +1,4 @@
-"""A program of a user's, written against the first released version: a part of every kind, by the promised names.
+"""A program of a user's, written against the manual of 11a1fc11: a part of every kind, by the promised names.
 
 It stays as it is: what has to be changed here, users would have to change in theirs.
 """
@@ -11,10 +11,9 @@ from typing import Any
 import numpy as np
 
 from rayflow.core.draws import bits, gumbel, uniform
-from rayflow.core.given_rows import Example
 from rayflow.core.ids import prompt_id
 from rayflow.core.options import KindOptions, Options
-from rayflow.core.rows import Candidates, Prompt, Responses
+from rayflow.core.rows import Candidates, Example, Prompt, Responses
 from rayflow.core.seeds import SEED_SPACING
 from rayflow.engines.base import Engine, Generation, SamplingOptions
 from rayflow.errors import (

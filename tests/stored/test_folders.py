@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -28,8 +27,13 @@ def holds(old: Any, new: Any, path: str = "") -> None:
     """All that was said is said still; more may be."""
     if isinstance(old, dict):
         assert old.keys() <= new.keys(), path
+        reworded = {"notes", "cause", "rayflow_version"}  # notes and advice are for a person
+        if path.endswith(".choice") and "truncation" in new["faults"].get("max_fault_rise", ()):
+            # Before 0.8.0, truncation broke no limit. Some of the tiny models never stop.
+            assert new["verdict"] == "worse" and "are truncated" in new["broken"]["max_fault_rise"]
+            reworded.add("verdict")
         for key, value in old.items():
-            if key not in ("notes", "rayflow_version"):  # notes are for a person, and may be worded anew
+            if key not in reworded:
                 holds(value, new[key], f"{path}.{key}")
     elif isinstance(old, list):  # a cost among its entries is summed in the order in which answers arrive
         for place, (before, after) in enumerate(zip(old, new, strict=True)):
@@ -171,6 +175,6 @@ def test_ratings_are_read(user: User) -> None:
 def test_a_summary_names_the_versions_that_computed_the_run(user: User) -> None:
     released = user.json("runs/finished/run.json")["version"]
     user.calls("report", "runs/finished")
-    assert user.json("runs/finished/summary.json")["versions"]["rayflow"] == released != version("rayflow")
+    assert user.json("runs/finished/summary.json")["versions"]["rayflow"] == released != rayflow.__version__
     user.calls("run", "run.yaml", "--force-stage", "evaluate")
-    assert user.json("runs/finished/summary.json")["versions"]["rayflow"] == version("rayflow")
+    assert user.json("runs/finished/summary.json")["versions"]["rayflow"] == rayflow.__version__

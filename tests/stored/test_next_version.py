@@ -2,21 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Literal
 
 import pyarrow as pa
 import pytest
 
-from rayflow.core import registry
-from rayflow.core.compatibility import Earlier
+from rayflow.migrate import schedules, settings
 from rayflow.refresh import execute
 from rayflow.refresh.table import delta as table
-from rayflow.schedule import ledger
 from rayflow.selection.rejection import RejectionSampling
-from rayflow.storage import artifact
-from rayflow.storage.versions import Format
 from tests.stored.conftest import User, newest_only
 from tests.stored.test_folders import assert_all_stored, holds
 
@@ -26,14 +21,18 @@ FINISHED = Path("runs/finished")
 class Config(RejectionSampling.Config):
     """A setting more, which does something by default, and another default."""
 
-    patience: Annotated[int, Earlier(absent=0)] = 3
-    shortfall: Annotated[Literal["keep", "skip", "resample"], Earlier(defaults=("keep",))] = "skip"
+    __module__ = RejectionSampling.__module__
+
+    patience: int = 3
+    shortfall: Literal["keep", "skip", "resample"] = "skip"
 
 
 @pytest.mark.long
 @newest_only
 def test_new_settings_and_defaults_leave_what_is_stored(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RejectionSampling, "Config", Config)
+    monkeypatch.setitem(settings.ADDED, "Config", {"patience": 0})
+    monkeypatch.setitem(settings.FORMER_DEFAULTS, "Config", {"shortfall": ["keep"]})
     said = user.calls("run", "run.yaml")
     assert "select.patience stays 0" in said and "select.shortfall stays keep" in said
     assert_all_stored(said, FINISHED)
@@ -64,28 +63,14 @@ def test_a_stage_in_the_middle_of_the_plan_leaves_the_others(user: User) -> None
 @newest_only
 def test_a_function_that_moved_is_the_same_reward(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
     Path("parts.py").rename("new_parts.py")
-    monkeypatch.setitem(registry.MOVED, "parts:kind", "new_parts:kind")
-    monkeypatch.setitem(registry.MOVED, "parts:Killer", "new_parts:Killer")
+    for name in ("kind", "Killer"):
+        monkeypatch.setitem(settings._MOVED, f"parts:{name}", f"new_parts:{name}")
     assert_all_stored(user.calls("run", "run.yaml"), FINISHED)
     user.calls("run", "runs/killed-sampling", "--until", "select")
-
-
-@newest_only
-def test_an_older_format_of_stages_is_read(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
-    def older(path: Path) -> None:
-        data = json.loads(path.read_text())
-        path.write_text(json.dumps({"made_from": data.pop("identity"), **data, "format": 1}))
-
-    def step(data: dict[str, Any]) -> dict[str, Any]:
-        return {"identity": data.pop("made_from"), **data}
-
-    for name in ("stage", "manifest"):
-        for path in FINISHED.glob(f"*/{name}.json"):
-            older(path)
-    layout = Format("a run", number=2, first=1, steps={1: step})
-    monkeypatch.setattr(artifact, "FORMAT", layout)
-    assert_all_stored(user.calls("run", "run.yaml"), FINISHED)
-    user.calls("verify", "runs/finished")
+    assert "Resuming 2026-11-03-1" in user.calls("refresh", "nightly.yaml", "--date", "2026-11-03")
+    Path("2026-11-04.jsonl").write_text('{"prompt": "a new story"}\n')
+    said = user.calls("refresh", "nightly.yaml", "--date", "2026-11-04")
+    assert "1 prompt to compute (1 new); 12 carried over" in said
 
 
 def test_a_new_column_of_a_table_is_empty_in_older_rows(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,11 +96,10 @@ def test_a_new_column_of_a_table_is_empty_in_older_rows(user: User, monkeypatch:
 
 
 def test_an_older_ledger_gets_its_new_tables(user: User, monkeypatch: pytest.MonkeyPatch) -> None:
-    today = ledger.FORMAT
-    steps = {**today.steps, 2: lambda db: db.execute("ALTER TABLE notes ADD COLUMN words TEXT")}
-    monkeypatch.setattr(ledger, "FORMAT", Format("schedules", number=3, steps=steps))
+    today = schedules.STEPS
+    monkeypatch.setattr(schedules, "STEPS", (*today, "ALTER TABLE notes ADD COLUMN words TEXT"))
     for _ in range(2):
         assert "nightly" in user.calls("schedule", "list", "--state", "schedules")
-    monkeypatch.setattr(ledger, "FORMAT", today)
+    monkeypatch.setattr(schedules, "STEPS", today)
     said = user.calls("schedule", "list", "--state", "schedules", code=1)
     assert "has format 3 of schedules, but this version of rayflow reads 1 to 2" in said

@@ -1,4 +1,4 @@
-"""What people wrote for a released version works today: their own parts, their commands, their configurations."""
+"""What follows the manual of the newest release works today: their own parts, their commands, their configurations."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import importlib
 import json
 import tomllib
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import pytest
@@ -16,9 +17,11 @@ import rayflow
 from rayflow.cli.app import app
 from rayflow.cluster.sizing import ClusterOptions
 from rayflow.core.options import STORED
-from rayflow.core.registry import FAMILIES, resolve
+from rayflow.core.registry import resolve
+from rayflow.migrate.corrections import correct_config
+from rayflow.migrate.directory import Directory
 from tests.stored import describe
-from tests.stored.conftest import HERE, VERSIONS, User, newest_only
+from tests.stored.conftest import HERE, NEWEST, VERSIONS, User, newest_only
 
 PROMISED = {
     "rayflow.core.options": "KindOptions Options",
@@ -30,10 +33,11 @@ PROMISED = {
     "rayflow.rewards.base": "PointwiseOptions Reward PairwiseReward ComponentReward ComponentRewards ByOrder",
     "rayflow.sources.base": "Layout RowError Example",
     "rayflow.judges.base": "Judge JudgeSampling",
-    "rayflow.tracking.base": "Tracker TrackedRun",
+    "rayflow.tracking.base": "Tracker TrackedRun Nowhere",
+    "rayflow.engines.transformers": "TransformersEngine",
+    "rayflow.rewards.verifiers.base": "RIGHT Verdict Verifier VerifierOptions",
     "rayflow.core.draws": "bits uniform gumbel",
-    "rayflow.core.rows": "Prompt Candidates Responses",
-    "rayflow.core.given_rows": "Example",
+    "rayflow.core.rows": "Prompt Candidates Responses Example",
     "rayflow.core.ids": "prompt_id",
     "rayflow.core.seeds": "SEED_SPACING",
     "rayflow.errors": "ConfigError DataError EngineDeadError MissingPackageError ModelError RewardError StageError "
@@ -46,10 +50,14 @@ PROMISED = {
 OWN = "tests.stored.plug_ins"
 
 
-@pytest.fixture(params=VERSIONS)
+@pytest.fixture(params=[NEWEST])
 def told(request: pytest.FixtureRequest) -> dict[str, Any]:
-    """What each version understood (see `describe`)."""
+    """What a version understood (see `describe`)."""
     return json.loads((HERE / f"{request.param}.json").read_text())
+
+
+every_release = pytest.mark.parametrize("told", VERSIONS, indirect=True)
+"""Stored settings and fingerprints are data, so every release's must be understood."""
 
 
 @pytest.mark.parametrize("module", PROMISED)
@@ -124,19 +132,26 @@ def test_every_command_takes_what_it_took(told: dict[str, Any]) -> None:
 
 def understood(schema: type[Any], told: dict[str, Any]) -> None:
     """All settings of an earlier version are taken, mean what they meant, and are fingerprinted as they were."""
-    config = schema.model_validate(told["settings"], context=STORED)
-    assert config.identity() == told["fingerprinted"]
+    with TemporaryDirectory() as folder:
+        run = Directory(Path(folder))
+        run.write_settings(told)
+        correct_config(run)
+        migrated = run.settings()
+        config = schema.model_validate(migrated["settings"], context=STORED)
+        assert config.identity() == migrated["fingerprinted"]
     today = dict(describe.choices(schema))
     for path, words in told["choices"].items():
-        assert path not in today or set(words) <= set(today[path]), path
+        assert path not in today or set(words) - {"legacy"} <= set(today[path]), path
 
 
+@every_release
 def test_every_kind_takes_the_settings_that_it_took(told: dict[str, Any]) -> None:
     for family, kinds in told["kinds"].items():
         for kind, settings in kinds.items():
             understood(resolve(family, kind).Config, settings)
 
 
+@every_release
 def test_every_configuration_is_read_as_it_was(told: dict[str, Any]) -> None:
     for job, settings in told["jobs"].items():
         understood(describe.JOBS[job][0], settings)
@@ -145,11 +160,6 @@ def test_every_configuration_is_read_as_it_was(told: dict[str, Any]) -> None:
 def test_every_entry_point_of_a_cluster_s_job_is_there(told: dict[str, Any]) -> None:
     jobs = Path(rayflow.__file__).parents[1] / "jobs"
     assert [name for name in told["entries"] if not (jobs / name).exists()] == []
-
-
-@pytest.mark.parametrize(("kind", "target"), FAMILIES["layout"].items())
-def test_a_layout_is_found_under_the_module_that_it_had(kind, target):
-    assert resolve("layout", target.replace(".layouts.", ".")) is resolve("layout", kind)
 
 
 def test_the_package_and_its_image_tell_one_version():

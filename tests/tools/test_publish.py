@@ -45,6 +45,7 @@ def trained(folder, model, **more):
     prompts.write_text("".join(json.dumps({"prompt": f"Key {i} is {PASTED}."}) + "\n" for i in range(4)))
     settings = small_settings(folder, prompts, model)
     settings["train"] |= more
+    settings["evaluate"]["limits"] = {"max_fault_rise": None}  # a model that breaks a limit is not published
     return rayflow.run(settings, quiet=True)
 
 

@@ -113,7 +113,15 @@ def test_a_win_rate_over_a_few_of_the_prompts_chooses_nothing(make_job):
     job.judge.counted |= {4: 5, 6: 8}
     lines = run(job)
     assert kept_step(job) == "2"
-    assert [line.get("eval/win_rate") for line in lines] == [None, 0.6, None, None, None, 0.55]
+    # The two prompts without a score are losses.
+    assert [line.get("eval/win_rate") for line in lines] == [
+        None,
+        0.6,
+        None,
+        None,
+        None,
+        pytest.approx(0.55 * 0.8),
+    ]
     assert [line.get("eval/num_prompts") for line in lines] == [None, 10, None, 5, None, 8]
 
 

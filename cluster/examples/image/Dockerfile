@@ -1,8 +1,8 @@
 # rayflow's image with your reward, its packages and your configuration. From this directory:
-#   docker build --build-arg BASE=registry.example.com/rayflow:0.7.0-gpu -t registry.example.com/my-rayflow:1 .
+#   docker build --build-arg BASE=registry.example.com/rayflow:0.8.0-gpu -t registry.example.com/my-rayflow:1 .
 #   cd project && rayflow cluster render --gpus 8 --image registry.example.com/my-rayflow:1 --config mine.yaml \
 #       --set workdir=/opt/project
-ARG BASE=registry.example.com/rayflow:0.7.0-gpu
+ARG BASE=registry.example.com/rayflow:0.8.0-gpu
 FROM ${BASE}
 
 # The constraints make pip fail rather than replace the tested versions of Ray, PyTorch or vLLM.

@@ -3,7 +3,7 @@ name: ifeval-measured
 model: HuggingFaceTB/SmolLM2-135M-Instruct
 policy: {model: runs/ifeval/15-train/model}
 
-prompts: {path: question.jsonl, hash_range: [0, 0.5], reader_version: 2}
+prompts: {path: question.jsonl, hash_range: [0, 0.5], split_rule: exact}
 sample:
   num_candidates: 1
   temperature: 0

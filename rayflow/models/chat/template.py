@@ -19,7 +19,6 @@ from typing import Annotated, Any
 import numpy as np
 from pydantic import BeforeValidator, Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import Options
 from rayflow.core.rows import Prompt
 from rayflow.errors import DataError, ModelError
@@ -73,9 +72,9 @@ class ChatOptions(Options):
             null disables this parsing.
     """
 
-    system: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
-    template_kwargs: Annotated[dict[str, Any], Earlier(absent={})] = {}
-    thoughts: Annotated[tuple[Markers, ...], BeforeValidator(_listed), Earlier(absent=[])] = KNOWN
+    system: str | None = Field(default=None, min_length=1)
+    template_kwargs: dict[str, Any] = {}
+    thoughts: Annotated[tuple[Markers, ...], BeforeValidator(_listed)] = KNOWN
 
     def turns(self, messages: Sequence[Turn]) -> tuple[Turn, ...]:
         """What a policy is told: a chat prompt's messages, behind the system's."""

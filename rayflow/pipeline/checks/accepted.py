@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import fields, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import fields
 from itertools import islice
 from typing import Any
 
@@ -33,8 +33,7 @@ def accepted_warning(config: RunConfig, rows: Iterable[Mapping[str, Any]]) -> st
             prompt = {each.name: row[each.name] for each in fields(Prompt)} | {
                 "metadata": row["metadata"] or ""
             }
-            plain = Responses(**prompt, responses=tuple(row["responses"][: len(learned)]))
-            pairs.append((replace(plain, responses=tuple(row["responses"][i] for i in learned)), plain))
+            pairs.append((_taken(prompt, row, learned), _taken(prompt, row, range(len(learned)))))
     rewards = [build("reward", each) for each in config.rewards]
     result = check_limits(config.limits, pairs, None, rewards, is_confirmed=bool(config.evaluate.rewards))
     if not result.broken:
@@ -44,6 +43,15 @@ def accepted_warning(config: RunConfig, rows: Iterable[Mapping[str, Any]]) -> st
     return (
         f"The accepted responses already break {' and '.join(result.broken)}: {'; '.join(result.broken.values())}. "
         f"A model that learns this will not be called better. Correct the reward, or {remedy} if the task asks for it."
+    )
+
+
+def _taken(prompt: dict[str, Any], row: Mapping[str, Any], places: Sequence[int]) -> Responses:
+    reasons = row.get("finish_reasons") or ()
+    return Responses(
+        **prompt,
+        responses=tuple(row["responses"][place] for place in places),
+        finish_reasons=tuple(reasons[place] for place in places if reasons),
     )
 
 

@@ -73,7 +73,7 @@ class Looked:
         chat: how it is shown them.
         rewarded: the columns that the job's rewards read; None for all of them.
         has_reward: whether a reward scores responses to its prompts.
-        stale: the stage that an earlier version has stored without columns that a reward reads; else "".
+        stale: the stage that is stored without columns that a reward reads; else "".
         notes: what the dry run says about the rewards' use of its columns.
         doubts: warnings about the method's use of the training data.
         ranker: the stage that encodes its pairs, where a ranker is trained.
@@ -98,12 +98,8 @@ class Looked:
         told += self.survey.ignored_checks(self.rewarded) if self.has_reward else []
         if self.stale:
             told.append(
-                "An earlier version stored these prompts without their columns, so the reward gets none. Read them "
+                "These prompts were stored without their columns, so the reward gets none. Read them "
                 f"again with --force-stage {self.stale}, or give the job a new name."
-            )
-        if self.source.reader_version == 1 and self.survey.num_texts and self.survey.taken_as(FOR_REWARDS):
-            told.append(
-                "With reader_version: 1, IFEval and HumanEval are read as plain text; 2 reads them as chats."
             )
         tasks = Counter(task_name(part) for part in self.source.mix if not (part.task or part.mix))
         if self.rewarded and SOURCE_COLUMN in self.rewarded and not self.source.task:

@@ -13,7 +13,7 @@ from rich.console import Console
 from rayflow.config import RunConfig
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.formatting import count
-from rayflow.core.options import KindOptions, build
+from rayflow.core.options import build
 from rayflow.core.rows import Example, Prompt
 from rayflow.endpoints.estimate import estimate_tokens
 from rayflow.engines.base import engine_needs
@@ -29,7 +29,7 @@ from rayflow.rewards.base import reward_needs
 from rayflow.rewards.by_task import ByTaskReward
 from rayflow.rewards.classifier.head import label_index
 from rayflow.rewards.classifier.input_encoder import PROBE, InputEncoder
-from rayflow.rewards.classifier.input_format import DESCRIPTIONS, detect_format, trained_by_rayflow
+from rayflow.rewards.classifier.input_format import DESCRIPTIONS, detect_format
 from rayflow.rewards.classifier.reward import ClassifierReward
 from rayflow.rewards.judge.reward import JudgeReward
 from rayflow.sources.columns.conversations import is_templated
@@ -53,7 +53,7 @@ def print_reward_inputs(plan: Plan, console: Console, redo: Collection[str] = ()
         reward = build("reward", options)
         if next(_parts(reward, ClassifierReward | JudgeReward), None) is None:
             continue
-        warnings = legacy_warnings(options)
+        warnings: list[str] = []
         if stages := [stage for stage in pending if stage.reward_options == options]:
             rows = _first_rows(plan, stages)
             for judge, prompts in _parts(reward, JudgeReward, rows):
@@ -66,23 +66,6 @@ def print_reward_inputs(plan: Plan, console: Console, redo: Collection[str] = ()
                     warnings += [f"Reward model {classifier.options.model}: {each}" for each in found]
         for warning in warnings:
             console.print(warning, style="yellow", markup=False, highlight=False, soft_wrap=True)
-
-
-def legacy_warnings(options: KindOptions) -> list[str]:
-    """A warning for each classifier that keeps the input format of earlier versions, unless rayflow trained it."""
-    warnings = []
-    for reward, _ in _parts(build("reward", options), ClassifierReward):
-        if reward.options.input_format != "legacy":
-            continue
-        path = config_path(reward.options.model)
-        if path is None or not trained_by_rayflow(read_json(path)):
-            warnings.append(
-                f"Reward model {reward.options.model} scores as in earlier versions of rayflow (input_format: legacy): "
-                f"it gets {DESCRIPTIONS['legacy']}. That is wrong for a model trained on a pair of texts, and for a "
-                "chat model with plain prompts. To score again, set the reward's input_format to auto and use a new "
-                "name or --force-stage."
-            )
-    return warnings
 
 
 def _first_rows(plan: Plan, scoring: Sequence[Stage]) -> list[Prompt]:

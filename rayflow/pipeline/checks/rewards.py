@@ -125,7 +125,7 @@ def _check_source(
             raise
         _check_rows(reward, _source_rows(stage), stage.source.name, limit)
         raise ArtifactError(
-            f"An earlier version of rayflow stored {stored.folder.name} without the data's columns, and the reward "
+            f"{stored.folder.name} was stored without the data's columns, and the reward "
             f"needs them. Run again with --force-stage {stage.name}, which also samples again. {error}"
         ) from None
 

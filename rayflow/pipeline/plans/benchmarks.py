@@ -29,6 +29,7 @@ from rayflow.sources.layouts.task_range import TaskRange
 from rayflow.storage.paths import Place
 
 SIDES = ("baseline", "policy")
+ORIGINAL = "original"
 
 
 def training_source(config: RunConfig) -> PromptSource:
@@ -56,7 +57,34 @@ def benchmark_steps(config: RunConfig, trained: Place) -> list[Step]:
     models = resolve_model(config.evaluate.baseline_model or config.model), str(trained)
     benchmarks = config.evaluate.benchmarks
     clean = [benchmark.name for benchmark in benchmarks if benchmark.decontaminate]
-    return steps_of(config, benchmarks, models, config.evaluate, TrainingData(record), clean)
+    steps = steps_of(config, benchmarks, models, config.evaluate, TrainingData(record), clean)
+    if config.evaluate.original_model is None:
+        return steps
+    return steps + _against_original(config, resolve_model(config.evaluate.original_model))
+
+
+def _against_original(config: RunConfig, model: str) -> list[Step]:
+    """Each side against the original model, since losses that are too small to see in one step add up."""
+    benchmarks = config.evaluate.benchmarks
+    stages: list[Stage] = [_sample(config, each, ORIGINAL, model) for each in benchmarks]
+    for each in benchmarks:
+        stages.append(_score(config, each, ORIGINAL))
+        stages += [
+            BenchmarkStage(
+                name=result_name(each.name, side),
+                options=each,
+                baseline=_side(each, ORIGINAL),
+                policy=_side(each, side),
+                interval=config.evaluate,
+            )
+            for side in SIDES
+        ]
+    return [(stage,) for stage in stages]
+
+
+def result_name(benchmark: str, against_original: str = "") -> str:
+    """Of a benchmark's last stage. `against_original` is the side that is compared with the original model."""
+    return f"bench-{benchmark}-result" + (f"-{against_original}-{ORIGINAL}" if against_original else "")
 
 
 def steps_of(
@@ -86,19 +114,10 @@ def steps_of(
         stages += [_sample(config, each, side, model) for each in benchmarks]
     for each in benchmarks:
         baseline, policy = (_side(each, side) for side in SIDES)
-        stages += [
-            BenchmarkScoreStage(
-                name=score,
-                inputs=(prompts, sample),
-                reward_options=each.reward,
-                pool=config.compute.score,
-                compared=True,
-            )
-            for prompts, sample, score in (baseline, policy)
-        ]
+        stages += [_score(config, each, side) for side in SIDES]
         is_clean = each.name in decontaminated
         result = BenchmarkStage(
-            name=_name(each, "result"),
+            name=result_name(each.name),
             options=each,
             baseline=baseline,
             policy=policy,
@@ -118,6 +137,17 @@ def _side(benchmark: BenchmarkOptions, side: str) -> tuple[str, str, str]:
     return _name(benchmark, "prompts"), _name(benchmark, f"sample-{side}"), _name(benchmark, f"score-{side}")
 
 
+def _score(config: RunConfig | EvaluateConfig, benchmark: BenchmarkOptions, side: str) -> Stage:
+    prompts, sample, name = _side(benchmark, side)
+    return BenchmarkScoreStage(
+        name=name,
+        inputs=(prompts, sample),
+        reward_options=benchmark.reward,
+        pool=config.compute.score,
+        compared=True,
+    )
+
+
 def _sample(
     config: RunConfig | EvaluateConfig, benchmark: BenchmarkOptions, side: str, model: str
 ) -> SampleStage:
@@ -133,7 +163,7 @@ def _sample(
         sampling=benchmark.sampling,
         seed=benchmark.seed,
         pool=config.compute.sample,
-        side=side,
+        side="baseline" if side == ORIGINAL else side,
         logprobs=0.0,
         chat=config.chat,
     )

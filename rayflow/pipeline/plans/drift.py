@@ -57,12 +57,9 @@ def start_steps(config: RunConfig, for_training: bool = False) -> list[Step]:
 
 
 def _has_quantized_targets(config: RunConfig) -> bool:
-    """With other targets, a QLoRA adapter learns to cancel a quantization error that the served model lacks.
-
-    A run from before 0.5.0 keeps its stored ones.
-    """
+    """With other targets, a QLoRA adapter learns to cancel a quantization error that the served model lacks."""
     adapter = config.train.adapter
-    return adapter is not None and adapter.base == "4bit" and not config.began_before("0.5.0")
+    return adapter is not None and adapter.base == "4bit"
 
 
 def policy_steps(config: RunConfig, model: str, made_by: tuple[str, ...] = ()) -> list[Step]:

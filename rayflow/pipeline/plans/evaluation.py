@@ -21,21 +21,20 @@ from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import steps_of
+from rayflow.pipeline.plans.comparison import comparison_stages, scored_side
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.rounds.history import result_run
+from rayflow.pipeline.result import keeps_start, result_run, starting_model
 from rayflow.pipeline.rounds.weights import stored_model
-from rayflow.pipeline.run_dir import config_of, job_of, stored_config
-from rayflow.pipeline.stages.base import Step
+from rayflow.pipeline.run_dir import config_of, job_of, names_other_file, stored_config
+from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.benchmark import TrainingData
 from rayflow.pipeline.stages.encode import EncodeStage, GivenStage
-from rayflow.pipeline.stages.evaluate import CompareStage, EvaluateStage
+from rayflow.pipeline.stages.evaluate import EvaluateStage
 from rayflow.pipeline.stages.measure import Divergent, DiversityStage, MeasureStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.reference import LogprobStage
 from rayflow.pipeline.stages.sample import SampleStage
-from rayflow.pipeline.stages.score import ScoreStage
 from rayflow.pipeline.stages.side_by_side import SideBySideStage
-from rayflow.rewards.base import reward_needs
 from rayflow.storage.paths import Place, as_place
 
 PROMPTS = "prompts"
@@ -53,7 +52,7 @@ class Side:
     """
 
     name: str
-    answer: str
+    answer: Stage
     steps: tuple[Step, ...]
     diversity: str
 
@@ -93,7 +92,7 @@ def _comparison(config: EvaluateConfig, source: PromptSource) -> list[Step]:
         added, divergent = _divergence(config, policy)
         steps += added
     if config.side_by_side is not None:
-        inputs = (PROMPTS, baseline.answer, policy.answer)
+        inputs = (PROMPTS, baseline.answer.name, policy.answer.name)
         judge = SideBySideStage(
             name="side-by-side",
             inputs=inputs,
@@ -126,21 +125,23 @@ def _judge_pool(config: EvaluateConfig, side_by_side: SideBySideOptions) -> Pool
 def model_of(side: SideOptions, config: EvaluateConfig) -> str:
     """The model that answers for a side; the SFT policy, whose tokenizer counts, where the answers are given."""
     if side.run is not None:
-        return str(trained_by(as_place(side.run).expanduser()))
+        return result_model(as_place(side.run).expanduser())
     return resolve_model(side.model or config.model)
 
 
-def trained_by(folder: Place) -> Place:
-    """The model that a run has trained.
+def result_model(folder: Place) -> str:
+    """The model that a run has trained. For a job of rounds it is the result, which may be the starting model.
 
     Raises:
         ArtifactError: no run's folder, or it has not trained yet.
     """
-    folder = result_run(folder)
-    artifact = build_run_plan(stored_config(folder, RunConfig)).artifacts["train"]
+    config = stored_config(result_run(folder), RunConfig)
+    if keeps_start(folder):
+        return starting_model(config)
+    artifact = build_run_plan(config).artifacts["train"]
     if not artifact.committed:
         raise ArtifactError(f"The run {folder} has not finished its training. Finish it first: rayflow run.")
-    return stored_model(artifact)
+    return str(stored_model(artifact))
 
 
 def _side(config: EvaluateConfig, name: str) -> Side:
@@ -149,7 +150,7 @@ def _side(config: EvaluateConfig, name: str) -> Side:
     if options.samples:
         sample = _sample(config, name, model, config.sample.drawing(name))
         if config.sample.fewest == 1:
-            return Side(name, sample.name, ((sample,),), "")
+            return Side(name, sample, ((sample,),), "")
         # More responses have more in common, so both sides are measured on equally many.
         measured = DiversityStage(
             name=diversity,
@@ -157,7 +158,7 @@ def _side(config: EvaluateConfig, name: str) -> Side:
             pool=config.compute.transform,
             first=config.sample.fewest,
         )
-        return Side(name, sample.name, ((sample, measured),), diversity)
+        return Side(name, sample, ((sample, measured),), diversity)
     if options.target:
         encode = EncodeStage(
             name=f"{name}-encode",
@@ -168,7 +169,7 @@ def _side(config: EvaluateConfig, name: str) -> Side:
             chat=config.chat,
             compared=True,
         )
-        return Side(name, encode.name, ((encode,),), "")
+        return Side(name, encode, ((encode,),), "")
     assert options.responses is not None
     given = GivenStage(name=f"{name}-responses", inputs=(PROMPTS,), source=options.responses)
     encode = EncodeStage(
@@ -181,7 +182,7 @@ def _side(config: EvaluateConfig, name: str) -> Side:
         compared=True,
     )
     measured = DiversityStage(name=diversity, inputs=(PROMPTS, encode.name), pool=config.compute.transform)
-    return Side(name, encode.name, ((given,), (encode, measured)), diversity)
+    return Side(name, encode, ((given,), (encode, measured)), diversity)
 
 
 def _judged(
@@ -189,47 +190,19 @@ def _judged(
 ) -> tuple[list[Step], EvaluateStage]:
     """What a reward needs to be computed, and the verdicts that follow from it."""
     name, reward = named
-    steps: list[Step] = []
-    compared = f"compare-{name}" if reward_needs(build("reward", reward)).pairwise else None
-    scores: tuple[tuple[str, ...], ...] = ((), ())
-    if compared:
-        read = (PROMPTS, baseline.answer, policy.answer)
-        steps.append(
-            (CompareStage(name=compared, inputs=read, reward_options=reward, pool=config.compute.label),)
-        )
-    else:
-        scores = ((f"policy-score-{name}",), (f"baseline-score-{name}",))
-        for side, (score,) in zip((policy, baseline), scores, strict=True):
-            inputs = (PROMPTS, side.answer)
-            pool = config.compute.score
-            steps.append(
-                (
-                    ScoreStage(
-                        name=score,
-                        inputs=inputs,
-                        reward_options=reward,
-                        pool=pool,
-                        compared=True,
-                        tokenizer_model=config.model,
-                    ),
-                )
-            )
-    verdict = EvaluateStage(
-        name=f"verdict-{name}",
-        policy=(PROMPTS, policy.answer, *scores[0]),
-        baseline=(PROMPTS, baseline.answer, *scores[1]),
-        options=config.interval,
-        seed=config.seed,
-        reward=reward,
-        compared=compared,
+    scored = [
+        scored_side(config, reward, side.answer, f"{side.name}-score-{name}") for side in (policy, baseline)
+    ]
+    comparing, verdict = comparison_stages(
+        config, reward, scored[1], scored[0], f"verdict-{name}", f"compare-{name}"
     )
-    return steps, verdict
+    return [step for step in (*(side.scoring for side in scored), comparing) if step], verdict
 
 
 def _divergence(config: EvaluateConfig, policy: Side) -> tuple[list[Step], Divergent]:
     """Samples of the policy itself, and both models' passes over them."""
     assert config.kl is not None
-    model, sampled = model_of(config.policy, config), policy.answer
+    model, sampled = model_of(config.policy, config), policy.answer.name
     steps: list[Step] = []
     if not config.sample.is_plain:
         sampled = "kl-sample"
@@ -285,6 +258,8 @@ def evaluation_config(given: Place, overrides: list[str]) -> EvaluateConfig:
     if not given.is_dir() or job_of(given).schema is EvaluateConfig:
         return config_of(given, overrides, EvaluateConfig)
     settings = evaluation_of_run(given)
+    if names_other_file(overrides, ["prompts"], settings.get("prompts")):
+        del settings["prompts"]
     if "prompts" not in settings and not any(each.startswith("prompts") for each in overrides):
         if "benchmarks" not in settings and not any(each.startswith("benchmarks") for each in overrides):
             raise ConfigError(
@@ -296,7 +271,7 @@ def evaluation_config(given: Place, overrides: list[str]) -> EvaluateConfig:
 
 
 def evaluation_of_run(folder: Place) -> dict[str, Any]:
-    """What a run says of its own evaluation; of rounds, the best one is evaluated."""
+    """What a run says of its own evaluation; of rounds, the result is evaluated."""
     best = result_run(folder)
     run = stored_config(best, RunConfig)
     stored = run.model_dump(mode="json")
@@ -306,7 +281,7 @@ def evaluation_of_run(folder: Place) -> dict[str, Any]:
         "runs_dir": str(folder.absolute().parent),
         "seed": run.seed,
         "model": run.evaluate.baseline_model or run.model,
-        "policy": {"run": str(best.absolute())},
+        "policy": {"run": str((folder if keeps_start(folder) else best).absolute())},
         "baseline": run.evaluate.baseline,
         "chat": stored["chat"],
         "sample": {**sampling, "engine": run.policy_engine.model_dump(mode="json")},

@@ -6,7 +6,6 @@ from dataclasses import replace
 from typing import Any
 
 from rayflow.config.reward import RewardConfig
-from rayflow.core.options import STORED
 from rayflow.core.registry import resolve
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
@@ -34,10 +33,7 @@ def build_reward_plan(config: RewardConfig) -> Plan:
         name="eval-judge",
         inputs=("eval-prompts", "train"),
         model=trained,
-        # Every version reads a model that rayflow has trained alike, so newer defaults stay out of the fingerprint.
-        reward_options=resolve("reward", config.kind).Config.model_validate(
-            {"model": trained}, context=STORED
-        ),
+        reward_options=resolve("reward", config.kind).Config(model=trained),
         pool=config.compute.score,
     )
     quality = QualityStage(

@@ -12,8 +12,7 @@ from functools import partial
 from typing import Any
 
 from rayflow.config import RunConfig
-from rayflow.core.options import KindOptions, build
-from rayflow.engines.base import SamplingOptions, engine_needs
+from rayflow.engines.base import engine_needs
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.checks.accepted import stored_accepted_warning
@@ -21,12 +20,17 @@ from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import benchmark_steps, training_source
 from rayflow.pipeline.plans.drift import STAY_STAGES, drift_start, policy_steps, start_steps
-from rayflow.pipeline.plans.samplers import sampling_seed_of, training_samplers, with_head_dtype
+from rayflow.pipeline.plans.held_out import (
+    candidate_steps,
+    evaluation_steps,
+    search_baseline_steps,
+    validation_steps,
+)
+from rayflow.pipeline.plans.samplers import training_samplers
 from rayflow.pipeline.plans.trainer_nodes import on_trainer_nodes
 from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.beta import BetaStage
 from rayflow.pipeline.stages.encode import EncodeStage, EncodeTargetStage
-from rayflow.pipeline.stages.evaluate import CompareStage, EvaluateStage
 from rayflow.pipeline.stages.given import ColumnScoreStage, EpisodeScoreStage, EpisodeStage
 from rayflow.pipeline.stages.pair import PairStage
 from rayflow.pipeline.stages.prompts import PromptStage
@@ -36,11 +40,8 @@ from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import GivenScoreStage, ScoreStage
 from rayflow.pipeline.stages.search import SearchStage
 from rayflow.pipeline.stages.select import JudgedSelectStage, RangeStage, SelectStage
-from rayflow.pipeline.stages.set_aside import SetAsideStage
 from rayflow.pipeline.stages.train import TrainStage
-from rayflow.pipeline.stages.validation import Validation, validation_sampling
-from rayflow.rewards.base import reward_needs
-from rayflow.rewards.verifiers.gold import GoldOptions
+from rayflow.pipeline.stages.validation import Validation
 from rayflow.storage.paths import Place
 
 
@@ -78,7 +79,7 @@ def build_run_plan(config: RunConfig) -> Plan:
 
 
 def _after_training(config: RunConfig, trained: Place) -> list[Step]:
-    evaluation = [] if config.prompts.evaluation is None else _evaluation(config, trained)
+    evaluation = [] if config.prompts.evaluation is None else evaluation_steps(config, str(trained))
     evaluation += benchmark_steps(config, trained)
     drift: list[Step] = []
     if config.measures_drift:
@@ -87,7 +88,7 @@ def _after_training(config: RunConfig, trained: Place) -> list[Step]:
     if config.evaluate.validation is None:
         return [*evaluation, *drift]
     # Only the best round is evaluated, afterwards. Its other stages keep their numbers then.
-    return [*drift, *_validation_of_trained(config, trained), *evaluation]
+    return [*drift, *validation_steps(config, str(trained)), *evaluation]
 
 
 def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
@@ -97,7 +98,7 @@ def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
         options = options.model_copy(
             update={"choose": options.choose.model_copy(update={"limits": config.limits})}
         )
-    steps = _validation(config) if options.validates else []
+    steps = search_baseline_steps(config) if options.validates else []
     validated = tuple(stage.name for step in steps for stage in step)
     steps += start_steps(config, for_training=True) if options.stay_close else []
     common: dict[str, Any] = {
@@ -121,29 +122,12 @@ def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
         baselines.add(drift_start(config))
     search = SearchStage(
         **common,
-        measuring=partial(_candidate_steps, config, validated),
+        measuring=partial(candidate_steps, config),
         rewards=config.rewards,
         set_aside="valid-prompts" if validated and config.prompts.validation is None else None,
         start_is_baseline=baselines == {model},
     )
     return [*steps, (search,)]
-
-
-def _candidate_steps(config: RunConfig, baseline: tuple[str, ...], model: str) -> list[Step]:
-    """A candidate's responses to the validation prompts, its drift, and its win rate."""
-    drift = policy_steps(config, model) if config.measures_drift else []
-    if not baseline:
-        return on_trainer_nodes(config.compute, drift)
-    prompts, reward = baseline[0], config.rewards[0]
-    answer = sample_stage(
-        config, "valid-sample-policy", (prompts,), model, validation_sampling(config), "policy"
-    )
-    answer.model_is_input = True
-    policy = _scored(config, reward, answer, "valid-score-policy", prompts)
-    *compare, verdict = _verdict(
-        config, reward, "valid-verdict", "valid-compare", baseline, _names(prompts, policy)
-    )
-    return on_trainer_nodes(config.compute, [policy, *compare, *drift, verdict])
 
 
 def _reference(config: RunConfig, method: Method) -> ReferenceStage:
@@ -207,157 +191,6 @@ def _given(config: RunConfig, model: str, method: Method) -> list[tuple[Stage, .
         tokenizer_model=config.model,
     )
     return [(prompts,), (encode, score)]
-
-
-def _baseline(
-    config: RunConfig, reward: KindOptions, part: str, side: str, sampling: SamplingOptions
-) -> tuple[Stage, ...]:
-    """What a trained policy is compared with on the prompts of `part`: answered, and scored."""
-    prompts = f"{part}-prompts"
-    model = resolve_model(config.evaluate.baseline_model or config.model)
-    if side == "target":
-        name = f"{part}-encode-target"
-        answer: Stage = EncodeStage(
-            name=name,
-            inputs=(prompts,),
-            model=model,
-            answers="target",
-            pool=config.compute.encode,
-            chat=config.chat,
-            compared=True,
-            max_model_len=engine_needs(config.sample.engine).max_model_len,
-        )
-    else:
-        answer = sample_stage(config, f"{part}-sample-sft", (prompts,), model, sampling, "baseline")
-    return _scored(config, reward, answer, f"{part}-score-{side}", prompts)
-
-
-def _validation(config: RunConfig) -> list[Step]:
-    """The baseline's answers to the validation prompts, scored where they are compared by their scores."""
-    assert config.train.choose is not None
-    prompts, side = _validation_prompts(config), config.train.choose.baseline
-    return [(prompts,), _baseline(config, config.rewards[0], "valid", side, validation_sampling(config))]
-
-
-def _validation_prompts(config: RunConfig) -> Stage:
-    source, size, options = config.prompts.validation, config.compute.shard_size, config.evaluate.validation
-    if source is None:
-        version = config.prompts.train.reader_version
-        return SetAsideStage(
-            name="valid-prompts", inputs=("prompts",), shard_size=size, reader_version=version
-        )
-    span = None if options is None else (0, options.num_prompts)
-    return PromptStage(name="valid-prompts", source=source, shard_size=size, span=span)
-
-
-def _validation_of_trained(config: RunConfig, trained: Place) -> list[Step]:
-    """The starting model and the trained one on the validation prompts, under every reward."""
-    assert config.evaluate.validation is not None and config.reward is not None
-    prompts = "valid-prompts"
-    sampling = config.evaluate.sampling(config.sample, config.evaluate.validation.num_samples)
-    model = resolve_model(config.evaluate.baseline_model or config.model)
-    start = sample_stage(config, "valid-sample-start", (prompts,), model, sampling, "baseline")
-    policy = sample_stage(
-        config, "valid-sample-trained", (prompts, "train"), str(trained), sampling, "policy"
-    )
-    steps: list[Step] = [] if config.train.validates else [(_validation_prompts(config),)]
-    for name, reward in {"": config.reward, **config.evaluate.rewards}.items():
-        suffix = f"-{name}" if name else ""
-        sides = [
-            _scored(config, reward, start, f"valid-score-start{suffix}", prompts),
-            _scored(config, reward, policy, f"valid-score-trained{suffix}", prompts),
-        ]
-        steps += [side[1:] for side in sides if side[1:]] if name else sides
-        names = (_names(prompts, side) for side in sides)
-        steps += _verdict(config, reward, f"valid-result{suffix}", f"valid-compare-trained{suffix}", *names)
-    return steps
-
-
-def _evaluation(config: RunConfig, trained: Place) -> list[Step]:
-    """The trained policy and what it is compared with, each answered and scored, then each reward's verdicts."""
-    assert config.prompts.evaluation is not None and config.reward is not None
-    prompts, sampling, reward = "eval-prompts", config.evaluate.sampling(config.sample), config.reward
-    held_out = PromptStage(
-        name=prompts, source=config.prompts.evaluation, shard_size=config.compute.shard_size
-    )
-    baseline = _baseline(config, reward, "eval", config.evaluate.baseline, sampling)
-    answer = sample_stage(config, "eval-sample-policy", (prompts, "train"), str(trained), sampling, "policy")
-    answer.logprobs = float(isinstance(reward, GoldOptions))  # for the report's accuracy by confidence
-    policy = _scored(config, reward, answer, "eval-score-policy", prompts)
-    *compare, verdict = _verdict(
-        config, reward, "evaluate", "eval-compare", _names(prompts, baseline), _names(prompts, policy)
-    )
-    steps = [(held_out,), baseline, sum(compare, policy), verdict]
-    deciding = [baseline, policy]
-    for place, (name, second) in enumerate(config.evaluate.rewards.items()):
-        sides = [
-            _scored(config, second, stage, f"{side}-score-{name}", prompts)
-            for side, stage in (("baseline", baseline[0]), ("policy", answer))
-        ]
-        steps += [side[1:] for side in sides if side[1:]]
-        steps += _verdict(
-            config, second, f"verdict-{name}", f"compare-{name}", *(_names(prompts, s) for s in sides)
-        )
-        deciding = deciding if place else sides
-    return steps + _against_original(config, prompts, sampling, deciding)
-
-
-def _against_original(
-    config: RunConfig, prompts: str, sampling: SamplingOptions, sides: list[Step]
-) -> list[Step]:
-    """The baseline and the policy, each against `evaluate.original_model`, under the deciding reward."""
-    if config.evaluate.original_model is None:
-        return []
-    model, reward = resolve_model(config.evaluate.original_model), config.rewards[0]
-    answer = sample_stage(config, "original-sample", (prompts,), model, sampling, "baseline")
-    steps = [original := _scored(config, reward, answer, "original-score", prompts)]
-    for name, side in zip(("baseline", "policy"), sides, strict=True):
-        names = _names(prompts, original), _names(prompts, side)
-        steps += _verdict(config, reward, f"original-verdict-{name}", f"original-compare-{name}", *names)
-    return steps
-
-
-def _names(prompts: str, side: Step) -> tuple[str, ...]:
-    return prompts, *(stage.name for stage in side)
-
-
-def _verdict(
-    config: RunConfig,
-    reward: KindOptions,
-    name: str,
-    compare_name: str,
-    baseline: tuple[str, ...],
-    policy: tuple[str, ...],
-) -> list[Step]:
-    """The win rate, after a pairwise reward's comparisons. Each side is its prompts, responses and scores."""
-    compared = compare_name if _is_pairwise(reward) else None
-    verdict = EvaluateStage(
-        name=name,
-        policy=policy,
-        baseline=baseline,
-        options=config.evaluate,
-        seed=config.seed,
-        reward=reward,
-        compared=compared,
-    )
-    if compared is None:
-        return [(verdict,)]
-    read = (*baseline, policy[1])
-    return [
-        (CompareStage(name=compared, inputs=read, reward_options=reward, pool=config.compute.label),),
-        (verdict,),
-    ]
-
-
-def _is_pairwise(reward: KindOptions) -> bool:
-    return reward_needs(build("reward", reward)).pairwise
-
-
-def _scored(config: RunConfig, reward: KindOptions, answer: Stage, name: str, prompts: str) -> Step:
-    """Answers with their scores; without, if two sides are to be compared by a pairwise reward."""
-    if _is_pairwise(reward):
-        return (answer,)
-    return (answer, score_stage(config, name, (prompts, answer.name), reward))
 
 
 def _sampled(config: RunConfig, method: Method) -> list[tuple[Stage, ...]]:
@@ -547,40 +380,17 @@ def _pair(config: RunConfig, method: Method) -> PairStage:
         limits=config.pair_limits,
         needed=needed,
         min_reward=method.min_reward,
-        drops_poor_ties=keeps_ties and method.imitates_best and not config.began_before("0.6.0"),
+        drops_poor_ties=keeps_ties and method.imitates_best,
     )
 
 
-def score_stage(
-    config: RunConfig, name: str, inputs: tuple[str, ...], compared_by: KindOptions | None = None
-) -> ScoreStage:
-    """A stage that scores candidates with the run's reward, or one side of a comparison with `compared_by`."""
+def score_stage(config: RunConfig, name: str, inputs: tuple[str, ...]) -> ScoreStage:
+    """A stage that scores candidates with the run's reward."""
     assert config.reward is not None
-    pool = config.compute.score
     return ScoreStage(
         name=name,
         inputs=inputs,
-        reward_options=compared_by or config.reward,
-        pool=pool,
-        compared=compared_by is not None,
+        reward_options=config.reward,
+        pool=config.compute.score,
         tokenizer_model=config.model,
-    )
-
-
-def sample_stage(
-    config: RunConfig, name: str, inputs: tuple[str, ...], model: str, sampling: SamplingOptions, side: str
-) -> SampleStage:
-    """A stage in which a local model answers held-out prompts, as one `side` of a comparison."""
-    return SampleStage(
-        name=name,
-        inputs=inputs,
-        model=model,
-        engine_options=with_head_dtype(config, config.policy_engine),
-        sampling=sampling,
-        seed=sampling_seed_of(config) if config.evaluate.seed is None else config.evaluate.seed,
-        pool=config.compute.sample,
-        model_is_input="train" in inputs,
-        side=side,
-        logprobs=0.0,
-        chat=config.chat,
     )

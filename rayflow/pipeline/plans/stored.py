@@ -5,7 +5,7 @@ from __future__ import annotations
 from rayflow.config.job_kinds import RUN, JobKind
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.rounds.history import result_run
+from rayflow.pipeline.result import keeps_start, result_run
 from rayflow.pipeline.run_dir import job_of, stored_config
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, as_place
@@ -42,7 +42,8 @@ def served_run(folder: Place) -> Place:
         return folder
     pointer = read_json(folder / "serving.json")
     if pointer["version"]:
-        return folder / "trained" / f"version-{pointer['version']}"
+        run = folder / "trained" / f"version-{pointer['version']}"
+        return result_run(run) if keeps_start(run) else run  # a person or a tolerant gate has promoted it
     run = as_place(pointer["model"]).parent.parent
     if not (run / "run.json").is_file():
         raise ArtifactError(f"{folder} has not promoted a model yet. It serves {pointer['model']}.")

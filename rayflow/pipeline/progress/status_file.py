@@ -38,7 +38,6 @@ class StageStatus:
         seconds_left: until the stage is finished; it includes the wait for the stages before it in its stream.
         is_upper_bound: too few responses have ended to know their length, so the time is that for `max_tokens`.
         seconds: that a finished stage took.
-        max_seconds_left: always None; scripts may read this key of `status --json`.
     """
 
     name: str
@@ -54,7 +53,6 @@ class StageStatus:
     seconds_left: float | None = None
     is_upper_bound: bool = False
     seconds: float | None = None
-    max_seconds_left: float | None = None
 
     def pace(self) -> str:
         """The rates and the time left, as far as they are known."""

@@ -141,7 +141,7 @@ class Patch:
         if old.file == file:
             return
         table, added = shards.read(index), self.artifact.shards.read(index)
-        # A shard of an earlier version may lack columns that are optional today.
+        # A stored shard may lack optional columns.
         added = added.select([name for name in added.column_names if name in table.column_names])
         kept = table.filter(pc.invert(_among(table, ids)))
         table = pa.concat_tables([kept, added], promote_options="permissive")

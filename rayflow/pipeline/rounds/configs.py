@@ -6,7 +6,9 @@ whose threshold rises): those stages are shared as files and not computed again.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
+from itertools import chain, repeat
 from typing import Any, TypeVar
 
 from rayflow.config import RoundOptions, RunConfig, override
@@ -34,7 +36,7 @@ PLACED = ("name", "runs_dir", "rounds", "compute", "budget")
 
 def loop_config(config: RunConfig, history: History) -> RunConfig:
     """What all rounds of a job have in common: held-out prompts and seeds, and under `auto` one training each."""
-    if history.is_legacy:
+    if history.is_sequence:
         return config
     prompts, evaluate, train = config.prompts, config.evaluate, config.train
     if evaluate.seed is None:
@@ -44,12 +46,19 @@ def loop_config(config: RunConfig, history: History) -> RunConfig:
         evaluate = evaluate.model_copy(update={"validation": evaluate.validation or size})
         if prompts.validation is None and validation.border is not None:
             low, high = prompts.train.hash_range or (0.0, 1.0)
-            held_out = {"hash_range": (validation.border, high), "limit": validation.num_rows}
+            held_out = {
+                "hash_range": (validation.lowest or validation.border, high),
+                "limit": validation.num_rows,
+            }
             sources = {
                 "train": prompts.train.model_copy(update={"hash_range": (low, validation.border)}),
                 "validation": prompts.train.model_copy(update=held_out),
             }
             prompts = prompts.model_copy(update=sources)
+        elif prompts.validation is not None and validation.lowest is not None:
+            _, high = prompts.validation.hash_range or (0.0, 1.0)
+            sample = prompts.validation.model_copy(update={"hash_range": (validation.lowest, high)})
+            prompts = prompts.model_copy(update={"validation": sample})
     if history.is_auto and train.searches and train.choose is not None:
         asks_for_search = len(train.rates) > 1 or (train.choose.max_trainings or 0) > 1
         if not asks_for_search:
@@ -105,22 +114,23 @@ def starting_at(config: Config, learning_rate: float | None) -> Config:
     return config.model_copy(update={"train": train.model_copy(update={"choose": choose})})
 
 
-def checked_rounds(config: RunConfig, train_range: tuple[int, int] | None = None) -> list[RunConfig]:
+def checked_rounds(config: RunConfig, ranges: Sequence[tuple[int, int] | None] = ()) -> list[RunConfig]:
     """The configurations of all rounds, as far as they are known before the first policy is trained.
 
     All of them now: what the last round cannot do is not to be found out after the others. Where the loop chooses
-    each round's prompts, `train_range` stands for them.
+    each round's prompts, `ranges` has them, and its last entry repeats.
 
     Raises:
         ConfigError: a round's overrides cannot be used, or would change what it takes over from the first round.
     """
     num = config.rounds.num
     numbers = range(1, 1 + (len(config.rounds.overrides) + 2 if num == "auto" else num))
-    rounds = [round_config(config, number, config.model, train_range) for number in numbers]
+    spans = chain(ranges, repeat(ranges[-1] if ranges else None))
+    rounds = [round_config(config, number, config.model, next(spans)) for number in numbers]
     if not config.rounds.resample:
         for number, each in enumerate(rounds[1:], start=2):
             _check_takes_over(rounds[0], each, number)
-    if config.rounds.prompts_per_round and train_range is None:
+    if config.rounds.prompts_per_round and not ranges:
         _check_enough_prompts(rounds[-1], config.rounds)
     return rounds
 

@@ -50,7 +50,7 @@ def judged(
         return replace(result, is_best=not harm, harm=" ".join(harm), failed=[*broken])
     verdict = model_verdict([against_best], {})
     if verdict.outcome == Outcome.WORSE:
-        harm.append(f"Compared with the best model so far: {' '.join(losses_of(against_best))}")
+        harm.append(f"Compared with the best model so far: {' '.join(losses_of(against_best).values())}")
     gain, fallen = against_best.gains.sum(), ""
     for opinion in against_peaks:
         strict = replace(opinion, confidence=_FALL_CONFIDENCE)
@@ -68,13 +68,21 @@ def judged(
     failed = [*map(str, verdict.reasons), *broken]
     if harm and verdict.outcome != Outcome.WORSE and not broken:
         failed.append(Rule.OPINION_LOSS)
-    return replace(result, is_best=bool(is_best), harm=" ".join(harm), failed=failed, fallen_opinion=fallen)
+    return replace(
+        result,
+        is_best=bool(is_best),
+        best_reward=against_best.result.baseline_reward,
+        harm=" ".join(harm),
+        failed=failed,
+        fallen_opinion=fallen,
+    )
 
 
 def peak_of(history: History, opinion: str) -> int:
     """The harmless model that a second opinion has rated highest."""
     numbers = [START, *(number for number, result in history.results.items() if result.is_continued)]
-    return max(numbers, key=lambda number: history.scores_of(number).rewards.get(opinion, -math.inf))
+    gains = {number: gain for number in numbers if (gain := history.gain_of(number, opinion)) is not None}
+    return max(gains, key=gains.__getitem__, default=START)
 
 
 def next_start(history: History) -> int:
@@ -165,6 +173,8 @@ def why_stop(config: RunConfig, history: History, prompts: str, limits: str) -> 
             f"The model has reached the drift limit of {config.limits.max_drift:g}, and {count(patience, 'round')} "
             "brought no clear gain within it. A higher evaluate.limits.max_drift continues the job.",
         )
+    if all((history.gain_of(each.number) or 0) < 0 for each in recent[:patience]):
+        return Stop("no_gain", f"The last {count(patience, 'round')} fell below the starting model.")
     return Stop(
         "no_gain",
         f"The last {count(patience, 'round')} brought no clear gain. More prompts or a higher rounds.patience continue "
@@ -179,15 +189,17 @@ def _is_rising(history: History, latest_first: Sequence[Result]) -> bool:
     if len(known) < _TREND_ROUNDS:
         return False
     rise = statistics.linear_regression(range(len(known)), known).slope * len(known)
-    gain = history.scores_of(history.best).rewards.get(REWARD, 0.0) - history.start.rewards.get(REWARD, 0.0)
-    return rise > _MIN_GAIN * gain > 0
+    return rise > _MIN_GAIN * (history.gain_of(history.best) or 0.0) > 0
 
 
 def rounds_without_gain(history: History) -> int:
     """How many rounds have followed the last one that raised the validation reward."""
     start = level = history.start.rewards.get(REWARD, 0.0)
-    since = 0
-    for result in history.results.values():
+    since, validation = 0, None
+    for number, result in history.results.items():
+        if history.rounds[number - 1].validation != validation and result.best_reward is not None:
+            validation, level = history.rounds[number - 1].validation, result.best_reward
+            start = history.start_of(number).rewards.get(REWARD, 0.0)
         mean = result.scores.rewards.get(REWARD, -math.inf)
         if not result.harm and mean > level + _MIN_GAIN * (level - start):
             level, since = mean, 0

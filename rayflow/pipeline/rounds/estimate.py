@@ -27,7 +27,7 @@ _FEW_PROMPTS = 16
 def validation_lines(config: RunConfig, history: History) -> Iterator[str]:
     """On which prompts the rounds are compared."""
     validation = history.validation
-    if history.is_legacy:
+    if history.is_sequence:
         return
     if validation is None:
         if config.prompts.evaluation is None:

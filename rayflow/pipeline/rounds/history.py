@@ -14,17 +14,14 @@ import re
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
-from rich.console import Console
-
-from rayflow.core.formatting import count
 from rayflow.errors import ArtifactError
+from rayflow.migrate.door import ROUNDS, migrate
+from rayflow.storage import overlay
 from rayflow.storage.files import read_json, write_json
 from rayflow.storage.paths import Place, names_in
-from rayflow.storage.versions import Format
 
 FILE, SECONDS = "rounds.json", "seconds.json"
 """The record, and the wall time of all commands on the job or on a round."""
-FORMAT = Format("a job of rounds", number=1)
 START = 0
 """The number that stands for the starting model."""
 REWARD = ""
@@ -52,7 +49,9 @@ class Result:
     """What a finished round did.
 
     Attributes:
-        is_best: whether its model beat the best model so far.
+        start: the starting model's scores, if the validation has grown. Otherwise they are the history's.
+        is_best: whether its model beat the best model so far, whose mean reward on the same prompts is `best_reward`.
+        beats_start: whether its verdict against the starting model is "better" on those prompts; true without any.
         harm: the damage that its model does; "" if none.
         failed: the names of the verdict's rules and limits that speak against it.
         fallen_opinion: the second opinion that has clearly fallen while the reward rose.
@@ -65,7 +64,10 @@ class Result:
     """
 
     scores: Scores = Scores()
+    start: Scores | None = None
     is_best: bool = False
+    best_reward: float | None = None
+    beats_start: bool = False
     harm: str = ""
     failed: list[str] = field(default_factory=list)
     fallen_opinion: str = ""
@@ -99,6 +101,8 @@ class Round:
         train_range, learning_rate, stay_close: None leaves the job's setting.
         prompts, limits: fingerprints of the training dataset and of the limits. A change lets a finished job continue.
         has_former_reward: it trained under a reward that has been replaced since.
+        validation: None while that is the job's first one.
+        rival: the best round so far, which this round measures again because the validation has grown since.
         result: None until it is finished.
     """
 
@@ -110,6 +114,8 @@ class Round:
     prompts: str = field(default="", compare=False)
     limits: str = field(default="", compare=False)
     has_former_reward: bool = field(default=False, compare=False)
+    validation: Validation | None = field(default=None, compare=False)
+    rival: int | None = field(default=None, compare=False)
     result: Result | None = field(default=None, compare=False)
 
     @property
@@ -120,17 +126,21 @@ class Round:
 
 @dataclass(frozen=True, kw_only=True)
 class Validation:
-    """The size of the validation, which is fixed when the job begins.
+    """The size of the validation, which is planned when the job begins and when its dataset changes.
 
     Attributes:
         border: the hash from which training prompts are set aside, among the first `num_rows` rows. None with
             `prompts.validation`.
+        lowest: the hash from which held-out prompts validate, if there are more than `num_prompts`.
+        content: the digest of the dataset after a change.
     """
 
     num_prompts: int
     num_samples: int
     border: float | None = None
     num_rows: int | None = None
+    lowest: float | None = None
+    content: str = ""
 
 
 @dataclass(frozen=True)
@@ -147,18 +157,19 @@ class History:
 
     Attributes:
         is_auto: the job began with `num: auto`. It evaluates only its best round, and deletes unused weights.
-        is_legacy: it began before 0.7.0. Its rounds answer the held-out prompts with their own seeds.
+        is_sequence: its rounds are plain runs in a row: none is discarded or validated, and each answers the held-out
+            prompts with its own seed.
         continues_harm: `rounds.on_harm: continue`, which such a job has too.
         validation: None if rounds are compared on the evaluation prompts, or not at all.
         start: the starting model's scores.
         max_drift: the limit of the latest round.
         stop: None until the job has ended.
-        delivered: the rounds that have been the result of the ended job. Their weights may be in use, and stay.
+        delivered: the rounds that got the verdict of the ended job. Their weights may be in use, and stay.
         is_rejudging: a new reward has not judged all finished rounds yet.
     """
 
     is_auto: bool = False
-    is_legacy: bool = False
+    is_sequence: bool = False
     continues_harm: bool = False
     validation: Validation | None = None
     start: Scores = Scores()
@@ -180,7 +191,7 @@ class History:
 
     @property
     def chosen(self) -> int | None:
-        """The job's result: the best round. If none beat the starting model, the one that came closest."""
+        """The round that gets the verdict: the best one. If none beat the starting model, the one that came closest."""
         if self.best != START:
             return self.best
         trained = {
@@ -190,8 +201,9 @@ class History:
         }
 
         def rank(number: int) -> tuple[bool, float, int]:
-            result = trained[number]
-            return not result.harm, result.scores.rewards.get(REWARD, -math.inf), number
+            gain = self.gain_of(number)
+            mean = trained[number].scores.rewards.get(REWARD, -math.inf)
+            return not trained[number].harm, mean if gain is None else gain, number
 
         return max(trained, key=rank, default=None)
 
@@ -199,13 +211,22 @@ class History:
         """Of a finished round, or of `START`."""
         return self.start if number == START else self.results[number].scores
 
+    def start_of(self, number: int) -> Scores:
+        """The starting model's scores on the prompts on which a finished round was measured."""
+        return self.start if number == START else self.results[number].start or self.start
+
+    def gain_of(self, number: int, reward: str = REWARD) -> float | None:
+        """A finished round's mean reward minus the starting model's; None if one of them is not measured."""
+        own, start = self.scores_of(number).rewards.get(reward), self.start_of(number).rewards.get(reward)
+        return None if own is None or start is None else own - start
+
     def put(self, round_: Round) -> None:
         """Add the next round, or replace the record of an earlier one."""
         self.rounds[round_.number - 1 : round_.number] = [round_]
 
     def write(self, root: Place) -> None:
         """Replace the job's record, atomically."""
-        write_json(root / FILE, {"format": FORMAT.number, **asdict(self)})
+        write_json(root / FILE, {"format": ROUNDS.number, **asdict(self)})
 
 
 def round_name(number: int) -> str:
@@ -225,15 +246,15 @@ def read_history(root: Place) -> History | None:
     Raises:
         ArtifactError: the record is corrupt, or a later version wrote it.
     """
+    migrate(root)
     path = root / FILE
-    if not path.is_file():
-        begun = [folder for folder in round_folders(root) if (folder / "run.json").is_file()]
-        return _from_summaries(begun) if begun else None
-    data = FORMAT.upgraded(read_json(path), path)
+    if not overlay.is_file(path):
+        return None
+    data = read_json(path)
     try:
         return History(
             is_auto=data["is_auto"],
-            is_legacy=data["is_legacy"],
+            is_sequence=data["is_sequence"],
             continues_harm=data["continues_harm"],
             validation=data["validation"] and Validation(**data["validation"]),
             start=Scores(**data["start"]),
@@ -241,7 +262,7 @@ def read_history(root: Place) -> History | None:
             rounds=[_round(each) for each in data["rounds"]],
             stop=data["stop"] and Stop(**data["stop"]),
             delivered=data["delivered"],
-            is_rejudging=data.get("is_rejudging", False),
+            is_rejudging=data["is_rejudging"],
         )
     except (KeyError, TypeError) as error:
         raise ArtifactError(
@@ -252,68 +273,7 @@ def read_history(root: Place) -> History | None:
 def _round(data: dict[str, Any]) -> Round:
     span, result = data["train_range"], data["result"]
     if result is not None:
-        result = Result(**result | {"scores": Scores(**result["scores"])})
-    return Round(**data | {"train_range": span and tuple(span), "result": result})
-
-
-def _from_summaries(folders: list[Place]) -> History:
-    """Before 0.7.0 a job kept no record, and compared each round only with the starting model."""
-    history, highest = History(is_legacy=True, continues_harm=True), -math.inf
-    for number, folder in enumerate(folders, start=1):
-        summary = read_json(folder / "summary.json") if (folder / "summary.json").is_file() else {}
-        result = None
-        is_next = number == len(history.results) + 1
-        if is_next and summary.get("training") and not summary.get("running"):
-            scores, history.start = _summary_scores(summary, "policy"), _summary_scores(summary, "baseline")
-            choice, drift = summary.get("choice") or {}, (summary.get("drift") or {}).get("kl")
-            harm = "Its verdict is 'worse'." if choice.get("verdict") == "worse" else ""
-            mean = scores.rewards.get(REWARD, -math.inf)
-            result = Result(
-                scores=scores,
-                is_best=not harm and mean >= highest,
-                harm=harm,
-                learning_rate=choice.get("learning_rate") or 0.0,
-                drift=drift,
-                kept_drift=drift,
-                seconds=summary["total_seconds"],
-            )
-            highest = mean if result.is_best else highest
-        history.put(Round(number=number, start=number - 1, result=result))
-    return history
-
-
-def _summary_scores(summary: dict[str, Any], side: str) -> Scores:
-    evaluation = summary.get("evaluation")
-    if not evaluation:
-        return Scores()
-    results = {REWARD: evaluation, **summary.get("second_opinions", {})}
-    return Scores(
-        rewards={name: each[f"{side}_reward"] for name, each in results.items()},
-        tokens=evaluation[f"{side}_tokens"],
-        num_prompts=evaluation["num_prompts"],
-    )
-
-
-def result_run(folder: Place) -> Place:
-    """The run whose model a directory means. For a job of rounds that is its best round so far.
-
-    Until a round is finished it is the first one. Any other directory stays as it is.
-    """
-    history = read_history(folder)
-    return folder if history is None else folder / round_name(history.chosen or 1)
-
-
-def say_result(folder: Place, console: Console) -> None:
-    """Print `result_note`, if there is one."""
-    if note := result_note(folder):
-        console.print(note, markup=False, soft_wrap=True, highlight=False)
-
-
-def result_note(folder: Place) -> str:
-    """A sentence on the round that a command uses for a job of rounds; "" for any other directory."""
-    history = read_history(folder)
-    if history is None or history.chosen is None:
-        return ""
-    rank = "best" if history.scores_of(history.chosen).rewards else "last"
-    finished = count(len(history.results), "finished round")
-    return f"Using {folder / round_name(history.chosen)}, the {rank} of {finished}."
+        scores = {key: Scores(**result[key]) for key in ("scores", "start") if result.get(key) is not None}
+        result = Result(**result | scores)
+    validation = data.get("validation") and Validation(**data["validation"])
+    return Round(**data | {"train_range": span and tuple(span), "validation": validation, "result": result})

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import cached_property
 
 from rich.console import Console
 
@@ -14,8 +15,10 @@ from rayflow.config import RunConfig
 from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import fetched
-from rayflow.pipeline.plan import Plan, stored_stages
+from rayflow.pipeline.plan import Plan, committed_stage, stored_stages
+from rayflow.pipeline.plans.held_out import VALIDATION, best_round_steps
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.result import result_run
 from rayflow.pipeline.retry.patch import has_unfinished_retry
 from rayflow.pipeline.retry.stages import rows_to_retry
 from rayflow.pipeline.rounds.configs import (
@@ -26,13 +29,20 @@ from rayflow.pipeline.rounds.configs import (
     without_repeated_checks,
 )
 from rayflow.pipeline.rounds.decisions import next_round
-from rayflow.pipeline.rounds.history import START, History, Round, read_history, result_run, round_name
+from rayflow.pipeline.rounds.history import START, History, Round, read_history, round_name
 from rayflow.pipeline.rounds.new_reward import has_new_reward, with_stored_training
-from rayflow.pipeline.rounds.prompts import next_range, num_usable, planned_validation
+from rayflow.pipeline.rounds.prompts import (
+    fixed_ranges,
+    grown_validation,
+    next_range,
+    num_usable,
+    planned_validation,
+)
 from rayflow.pipeline.rounds.renewal import has_stamp, renew, with_stored_prompts
 from rayflow.pipeline.rounds.weights import has_lost_model, set_aside_round
 from rayflow.pipeline.run_dir import locked, open_run, store_config
 from rayflow.pipeline.stages.prompts import source_identity
+from rayflow.sources.files.locate import source_digest
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.files import writing
 from rayflow.storage.paths import Place
@@ -69,20 +79,40 @@ class JobDir:
         if not (common.train.rates or common.train.searches):
             train = common.train.model_copy(update={"learning_rate": first.learning_rate})
             common = common.model_copy(update={"train": train})
-        return [
-            self._plan_of(*each) for each in enumerate(checked_rounds(common, first.train_range), start=1)
-        ]
+        ranges = [first.train_range] if self.history.is_auto else self._fixed_ranges
+        return [self._plan_of(*each) for each in enumerate(checked_rounds(common, ranges), start=1)]
+
+    @cached_property
+    def _fixed_ranges(self) -> list[tuple[int, int]]:
+        """Empty where each round simply has the next prompts."""
+        validation, rounds = self.history.validation, self.config.rounds
+        if (
+            rounds.num == "auto"
+            or not rounds.prompts_per_round
+            or validation is None
+            or validation.border is None
+        ):
+            return []
+        checked_rounds(self.config)  # refuses a dataset that is too small even with the validation prompts
+        return fixed_ranges(self.common)
 
     def plan(self, number: int, evaluated: bool = False) -> Plan:
         """Of a round that is in the history. Under `auto` it has the evaluation only on request."""
-        round_, model = self.history.rounds[number - 1], self.config.model
-        if round_.start != START:
-            model = str(stored_stages(self.root / round_name(round_.start))["train"][-1] / "model")
-        config = chosen_config(self.common, round_, model)
+        round_, common = self.history.rounds[number - 1], self.common
+        if round_.validation is not None:
+            common = loop_config(self.config, replace(self.history, validation=round_.validation))
+        config = chosen_config(common, round_, self._model_of(round_.start))
         if self.history.is_auto and not evaluated:
             config = without_evaluation(config)
         plan = self._plan_of(number, config)
+        if round_.rival is not None:
+            plan = replace(plan, steps=(*plan.steps, *best_round_steps(config, self._model_of(round_.rival))))
         return with_stored_training(plan) if round_.has_former_reward else plan
+
+    def _model_of(self, number: int) -> str:
+        if number == START:
+            return self.config.model
+        return str(stored_stages(self.root / round_name(number))["train"][-1] / "model")
 
     def _plan_of(self, number: int, config: RunConfig) -> Plan:
         plan, rounds = build_run_plan(config), self.config.rounds
@@ -95,6 +125,8 @@ class JobDir:
         common, round_ = self.common, next_round(self.common, history)
         if history.is_auto:
             round_ = replace(round_, train_range=next_range(common, history))
+        elif ranges := self._fixed_ranges:
+            round_ = replace(round_, train_range=ranges[round_.number - 1])
         train = common.train
         if round_.number == 1 and not (train.rates or train.searches):
             prompts = num_usable(common, common.rounds.prompts_per_round or sys.maxsize)
@@ -126,6 +158,10 @@ class JobDir:
                     "The training prompts have changed. Finished rounds keep theirs, and further rounds use the new "
                     "ones. To start again: --force-stage prompts."
                 )
+                if self.config.prompts.validation is not None:
+                    self._say(
+                        "Add such prompts to prompts.validation too, or no round can show a gain on them."
+                    )
             if self.history.results:
                 store_config(self.config)
             yield
@@ -190,24 +226,44 @@ class JobDir:
     def begin_round(self) -> Plan:
         """Record the next round, or find the one that was begun, and make way for what it has to compute."""
         history = self.history
-        history.continues_harm = history.is_legacy or self.config.rounds.on_harm == "continue"
+        history.continues_harm = history.is_sequence or self.config.rounds.on_harm == "continue"
         round_ = self._planned(history)
         if round_.number <= len(history.rounds):
             begun = history.rounds[round_.number - 1]
-            if begun == round_ or history.is_legacy:
+            if begun == round_ or history.is_sequence:
                 round_ = replace(round_, prompts=begun.prompts or round_.prompts)
             else:
                 self._say(
                     f"{begun.name} starts again, because its starting model, prompts or rate have changed."
                 )
                 set_aside_round(self.root / begun.name)
-        history.put(round_)
+        history.put(self._with_validation(round_))
         history.stop, history.max_drift = None, self.config.limits.max_drift
         history.write(self.root)
         plan = self.plan(round_.number)
         self.renew(plan, self._force)
         store_config(self.config)  # only now: a refused configuration must not replace the stored one
         return plan
+
+    def _with_validation(self, round_: Round) -> Round:
+        """A round measures what its prompts teach only if the validation has followed the dataset."""
+        history, prompts = self.history, self.config.prompts
+        if history.validation is None:
+            return round_
+        source, validation = prompts.validation or prompts.train, None
+        for earlier in reversed(history.rounds[: round_.number]):
+            if (stored := committed_stage(self.root / earlier.name, VALIDATION)) and stored.identity:
+                validation = earlier.validation
+                if earlier.number < round_.number and stored.identity["content"] != source_digest(source):
+                    validation = grown_validation(self.config, history.validation)
+                    self._say(
+                        f"Rounds are now compared on {validation.num_prompts:,} prompts of the changed {source.name}."
+                    )
+                break
+        best = history.best
+        is_outdated = best != START and history.rounds[best - 1].validation != validation
+        has_rival = is_outdated and not has_lost_model(self.root / round_name(best))
+        return replace(round_, validation=validation, rival=best if has_rival else None)
 
     def evaluated_plan(self, number: int) -> Plan:
         """Of the round that has become the result, ready for its evaluation."""
@@ -234,7 +290,7 @@ def _history_of(config: RunConfig) -> History:
     if history is None and (root / "run.json").exists():
         raise ArtifactError(f"{root} holds a run without rounds. Start the rounds {_from_model_of(root)}")
     if history is None or _has_computed_nothing(root, history):
-        has_validation = config.reward is not None and (is_auto or config.prompts.validation is not None)
+        has_validation = config.reward and (is_auto or config.prompts.validation or config.prompts.evaluation)
         return History(is_auto=is_auto, validation=planned_validation(config) if has_validation else None)
     if is_auto and not history.is_auto:
         raise ArtifactError(
@@ -248,7 +304,7 @@ def _has_computed_nothing(root: Place, history: History) -> bool:
     """Such a job may have failed on its data, so its validation is planned again."""
     stages = stored_stages(root / round_name(1))
     return (
-        not history.is_legacy
+        not history.is_sequence
         and len(history.rounds) <= 1
         and all(name.endswith("prompts") for name in stages)
     )

@@ -9,70 +9,83 @@ from itertools import islice
 import numpy as np
 
 from rayflow.config import RunConfig
-from rayflow.core.options import build
-from rayflow.core.rows import Answered, Texts
+from rayflow.core.rows import Texts
 from rayflow.core.verdict_rules import Rule
-from rayflow.evaluation.limits import check_limits
 from rayflow.evaluation.verdict import Comparison
-from rayflow.pipeline.comparison import comparison_between, seen_prompts
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.plans.held_out import BEST_RESULT, ROUND_RESULT
 from rayflow.pipeline.rounds.decisions import judged, peak_of
-from rayflow.pipeline.rounds.history import REWARD, START, History, Result, Scores
-from rayflow.pipeline.run_dir import stored_choice
+from rayflow.pipeline.rounds.history import REWARD, START, History, Result, Round, Scores
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.drift import drift_of
 from rayflow.pipeline.stages.evaluate import EvaluateStage
-from rayflow.pipeline.stages.measure import answered_rows
 from rayflow.pipeline.stages.search import candidates_of
+from rayflow.pipeline.verdict.comparison import comparison_of, policy_side, seen_prompts
+from rayflow.pipeline.verdict.decide import Evidence, decide
+from rayflow.pipeline.verdict.of_plan import verdict_of
 from rayflow.storage.artifact import each_shard
 from rayflow.training.search import winner
 
-Pairs = list[tuple[Answered, Answered]]
-"""The responses of a round's model and of the baseline to each prompt."""
 _DIVERSITY_PROMPTS = 256
 
 
-def measure(plan: Plan, history: History, plan_of: Callable[[int], Plan]) -> tuple[Result, Scores]:
-    """The result of a round, and the starting model's scores. `plan_of` gives the plan of an earlier round."""
+def measure(
+    plan: Plan, round_: Round, history: History, plan_of: Callable[[int], Plan]
+) -> tuple[Result, Scores]:
+    """The result of a round, and `History.start`. `plan_of` gives the plan of an earlier round."""
     config = plan.config
     assert isinstance(config, RunConfig)
     stages = _comparing_stages(plan)
-    pairs = _unseen(plan, stages)
+    prompts = [plan.artifacts[stage.policy[0]] for stage in stages.values()]
+    seen = seen_prompts(prompts[0], plan.of_all_rounds("prompts")) if prompts else set()
+    own = {name: comparison_of(stage, plan.artifacts, seen, name).shown for name, stage in stages.items()}
     has_start = config.evaluate.validation is not None or config.evaluate.baseline == "sft"
+    against_start = own if has_start else {}
 
-    def compared(name: str, number: int) -> Comparison | None:
-        rows = [row for _, row in pairs[name]] if has_start else []
+    def against(number: int, name: str) -> Comparison | None:
         if number != START:
-            other = plan_of(number)
-            stage = _comparing_stages(other).get(name)
+            other = plan if number == round_.rival else plan_of(number)
+            stage = _comparing_stages(other, of_best=other is plan).get(name)
             # A second opinion may be new, and `rounds.overrides` may change a reward.
             # Only the start is comparable then.
             if stage is not None and stage.reward.identity() == stages[name].reward.identity():
-                rows = [row for row, _ in answered_rows(stage, other.artifacts)]
-        return comparison_between(stages[name], [row for row, _ in pairs[name]], rows, name)
+                rival = policy_side(stage, other.artifacts)
+                if (comparison := comparison_of(stages[name], plan.artifacts, seen, name, rival).shown).rows:
+                    return comparison
+        return replace(against_start[name], constant=None) if against_start else None
 
-    against_best = compared(REWARD, history.best) if stages else None
-    opinions = (compared(name, peak_of(history, name)) for name in stages if name != REWARD)
-    against_peaks = [each for each in opinions if each is not None]
-    is_confirmed = any(_mean(pairs[each.name], 0) > _mean(pairs[each.name], 1) for each in against_peaks[:1])
-    rewards = [build("reward", each) for each in config.rewards]
-    checked = pairs[REWARD] if stages and has_start else []
-    broken = check_limits(config.limits, checked, drift_of(plan.artifacts), rewards, is_confirmed).broken
-    if fall := stored_choice(config.root).get("reasons", {}).get(Rule.BENCHMARK_LOSS):
+    opinions = [name for name in stages if name != REWARD]
+    evidence = Evidence(
+        training=against_start.get(REWARD),
+        second=[against_start[name] for name in opinions] if against_start else [],
+        drift=drift_of(plan.artifacts),
+        is_validation=True,
+    )
+    verdict, evaluated = decide(evidence, config.limits, config.rewards), verdict_of(plan)
+    broken = dict(verdict.broken)
+    if evaluated and (fall := evaluated.reasons.get(Rule.BENCHMARK_LOSS)):
         broken[Rule.BENCHMARK_LOSS] = fall.removesuffix(".")
-    result = judged(replace(_figures(plan), scores=_scores(pairs, 0)), against_best, against_peaks, broken)
+    start = _scores(against_start, 1) if against_start else history.start
+    result = replace(
+        _figures(plan),
+        scores=_scores(own, 0),
+        start=start if round_.validation else None,
+        beats_start=verdict.better is not False and not plan.is_untrained,
+    )
+    peaks = filter(None, (against(peak_of(history, name), name) for name in opinions))
+    result = judged(result, against(history.best, REWARD) if stages else None, list(peaks), broken)
     if plan.is_untrained:  # a search has kept the starting model
         result = replace(result, is_best=False)
-    return result, _scores(pairs, 1) if stages and has_start else history.start
+    return result, history.start if round_.validation else start
 
 
-def _comparing_stages(plan: Plan) -> dict[str, EvaluateStage]:
+def _comparing_stages(plan: Plan, of_best: bool = False) -> dict[str, EvaluateStage]:
     """By reward, the finished stages on the validation prompts, or else those on the evaluation prompts."""
     config = plan.config
     assert isinstance(config, RunConfig)
-    first, others = (
-        ("valid-result", "valid-result") if config.evaluate.validation else ("evaluate", "verdict")
-    )
+    first, others = "evaluate", "verdict"
+    if config.evaluate.validation:
+        first = others = BEST_RESULT if of_best else ROUND_RESULT
     names = {REWARD: first} | {name: f"{others}-{name}" for name in config.evaluate.rewards}
     return {
         reward: stage
@@ -81,30 +94,20 @@ def _comparing_stages(plan: Plan) -> dict[str, EvaluateStage]:
     }
 
 
-def _unseen(plan: Plan, stages: dict[str, EvaluateStage]) -> dict[str, Pairs]:
-    """Without the prompts that any round has trained on, unless there are no others."""
-    if not stages:
-        return {}
-    seen = seen_prompts(plan.artifacts[stages[REWARD].policy[0]], plan.of_all_rounds("prompts"))
-    pairs = {name: answered_rows(stage, plan.artifacts) for name, stage in stages.items()}
-    return {
-        name: [each for each in rows if each[0].prompt_id not in seen] or rows for name, rows in pairs.items()
-    }
-
-
-def _mean(pairs: Pairs, side: int) -> float:
-    return float(np.mean([pair[side].rewards.mean() for pair in pairs]))
-
-
-def _scores(pairs: dict[str, Pairs], side: int) -> Scores:
-    if not pairs:
+def _scores(comparisons: dict[str, Comparison], side: int) -> Scores:
+    """`side` is 0 for the round's model, and 1 for the baseline."""
+    if not comparisons:
         return Scores()
-    means = {name: np.array([pair[side].rewards.mean() for pair in rows]) for name, rows in pairs.items()}
+    means = {
+        name: np.array([(row.policy_reward, row.baseline_reward)[side] for row in each.rows])
+        for name, each in comparisons.items()
+    }
+    rows = comparisons[REWARD].rows
     return Scores(
         rewards={name: float(each.mean()) for name, each in means.items()},
         errors={name: float(each.std() / np.sqrt(len(each))) for name, each in means.items()},
-        tokens=float(np.mean([pair[side].num_tokens.mean() for pair in pairs[REWARD]])),
-        num_prompts=len(pairs[REWARD]),
+        tokens=float(np.mean([(row.policy_tokens, row.baseline_tokens)[side] for row in rows])),
+        num_prompts=len(rows),
     )
 
 

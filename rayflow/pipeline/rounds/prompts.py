@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from itertools import islice
+from dataclasses import replace
+from itertools import cycle, islice
 
-from rayflow.config import RunConfig
+from rayflow.config import PromptSource, RunConfig
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import ConfigError
 from rayflow.pipeline.method import Method
@@ -12,6 +13,7 @@ from rayflow.pipeline.plans.benchmarks import training_source
 from rayflow.pipeline.rounds.history import History, Validation
 from rayflow.pipeline.stages.prompts import no_prompts
 from rayflow.pipeline.stages.set_aside import num_set_aside
+from rayflow.sources.files.locate import source_digest
 from rayflow.sources.holdout import position_of
 from rayflow.sources.read import read, split_keys
 
@@ -29,9 +31,7 @@ def planned_validation(config: RunConfig) -> Validation:
     """
     source, train = config.prompts.validation, config.prompts.train
     first_rows = train.model_copy(update={"limit": min(train.limit or _SPLIT_ROWS, _SPLIT_ROWS)})
-    rows = (row for row in read(first_rows, Prompt) if isinstance(row, Prompt))
-    keys = split_keys(train)
-    positions = sorted((position_of(keys.key(row)) for row in rows), reverse=True)
+    positions = _positions(train, first_rows.limit)
     if not positions:
         failures = list(islice(read(first_rows, Prompt), _SPLIT_ROWS))
         raise no_prompts(
@@ -59,6 +59,41 @@ def planned_validation(config: RunConfig) -> Validation:
         border=border,
         num_rows=None if border is None else first_rows.limit,
     )
+
+
+def grown_validation(config: RunConfig, first: Validation) -> Validation:
+    """For a dataset that has changed: a sample of all its held-out prompts, the old and the new ones alike.
+
+    Raises:
+        ConfigError: there are none.
+    """
+    source = config.prompts.validation or config.prompts.train
+    held_out = [each for each in _positions(source, source.limit) if each >= (first.border or 0.0)]
+    if not held_out:
+        raise ConfigError(f"{source.name} has no prompt left to compare the rounds on. Add prompts.")
+    size = first.num_prompts if config.evaluate.validation else max(2 * _MIN_PROMPTS, first.num_prompts)
+    return replace(
+        first,
+        num_prompts=min(size, len(held_out)),
+        num_rows=source.limit,
+        lowest=held_out[size - 1] if len(held_out) > size else None,
+        content=source_digest(source),
+    )
+
+
+def _positions(source: PromptSource, limit: int | None) -> list[float]:
+    """The hashes of a dataset's first rows, the highest first."""
+    keys, rows = split_keys(source), read(source.model_copy(update={"limit": limit}), Prompt)
+    return sorted((position_of(keys.key(row)) for row in rows if isinstance(row, Prompt)), reverse=True)
+
+
+def fixed_ranges(config: RunConfig) -> list[tuple[int, int]]:
+    """Each round's `train_range` where the validation has taken some of the prompts that a fixed number counted on."""
+    num, size = config.rounds.num, config.rounds.prompts_per_round
+    assert num != "auto" and size is not None
+    total = max(1, num_usable(config, num * size))
+    stops = [min(stop, total) for stop in range(size, total + size, size)]
+    return [(max(0, stop - size), stop) for stop in islice(cycle(stops), num)]
 
 
 def next_range(config: RunConfig, history: History) -> tuple[int, int] | None:

@@ -18,32 +18,33 @@ from rayflow.config import RunConfig
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.execute import make_way
 from rayflow.pipeline.plan import Plan, stored_stages
+from rayflow.pipeline.plans.held_out import EVALUATION, VALIDATION
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.reuse import remade, same_making, share, take_over
-from rayflow.pipeline.rounds.history import round_name
+from rayflow.pipeline.rounds.history import round_folders, round_name
 from rayflow.pipeline.run_dir import open_run, stored_config
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.user_code.changes import check_code
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.paths import Place
 
-_HELD_OUT = ("valid-prompts", "eval-prompts")
+_NUM_SHARING = 2
+"""The latest rounds that a round takes stages from. One of them may have had nothing to train on."""
 
 
 def with_stored_prompts(plan: Plan, resamples: bool, force: Collection[str]) -> Plan:
-    """The plan of a round whose training dataset may have grown.
-
-    The round keeps the prompts that it has stored. Prompts that were held out of that dataset stay those of round 1.
-    """
+    """The plan of a round whose training or validation dataset may have grown. It keeps its stored prompts."""
     config, pinned = plan.config, {}
     assert isinstance(config, RunConfig)
     own, first = stored_stages(config.root), stored_stages(config.root.parent / round_name(1))
-    for name in ("prompts", *_HELD_OUT):
+    for name in ("prompts", VALIDATION, EVALUATION):
         stage = plan.stages.get(name)
-        if not isinstance(stage, PromptStage) or stage.source.name != config.prompts.train.name:
+        if not isinstance(stage, PromptStage):
+            continue
+        if name == EVALUATION and stage.source.name != config.prompts.train.name:
             continue
         folders = [] if name in force else own.get(name, [])
-        if config.name != round_name(1) and (name in _HELD_OUT or not resamples):
+        if config.name != round_name(1) and name == "prompts" and not resamples:
             folders = folders or first.get(name, [])
         stored = Artifact(folders[-1]).identity if folders and Artifact(folders[-1]).committed else None
         if stored is not None and _how_read(stored) == _how_read(stage.identity()):
@@ -104,13 +105,16 @@ def renew(plan: Plan, first: Plan | None, force: Sequence[str], console: Console
 
 
 def _share_baselines(plan: Plan) -> None:
-    """Take held-out prompts, and the base model's scored responses, from the first round: it answers them once."""
-    stored = stored_stages(plan.config.root.parent / round_name(1))
+    """Take held-out prompts, and the base model's scored responses, from earlier rounds: it answers them once."""
+    root, earlier = plan.config.root, round_folders(plan.config.root.parent)
+    earlier = earlier[: earlier.index(root)]
+    # After a change of the dataset, only later rounds have them.
+    stored = [stored_stages(each) for each in dict.fromkeys([*earlier[:1], *earlier[-_NUM_SHARING:]])]
     own, shared = plan.dependents(["prompts"]), set[str]()
     for name, stage in plan.stages.items():
         if name in own or not shared.issuperset(plan.inputs(stage)):  # else it was made from other rows
             continue
-        fitting = (Artifact(path) for path in stored.get(name, []))
+        fitting = (Artifact(path) for each in stored for path in each.get(name, []))
         found = next((a for a in fitting if a.committed and a.identity == plan.identities[name]), None)
         if found is not None:
             share(found, plan.artifacts[name])

@@ -37,7 +37,6 @@ from rayflow.models.resolve import resolve_model
 from rayflow.models.vllm.lora import why_not_served
 from rayflow.pipeline.checks.models import check_context, checked_reward
 from rayflow.pipeline.stages.base import CheckContext, StageContext, WholeStage, read_rows
-from rayflow.pipeline.stages.evaluate import paired
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
@@ -165,7 +164,8 @@ class BenchmarkResult:
     """What the manifest of a benchmark's last stage keeps.
 
     Attributes:
-        num_failed: questions without a verdict for one of the models; they are in no figure.
+        num_failed: questions without a verdict for both models, which are in no figure. A question that
+            fails for only one model counts as wrong for that model.
         num_duplicates: rows that repeat an earlier question.
         decontaminated: training left out the rows that hold one of the questions.
         num_contaminated: training rows that hold one; None where the training data is not known.
@@ -260,12 +260,12 @@ class BenchmarkStage(WholeStage):
         artifacts = context.artifacts
         questions = artifacts[self.baseline[0]]
         sides = [[artifacts[name] for name in side] for side in (self.baseline, self.policy)]
+        before, after = (self._outcomes(side) for side in sides)
         outcomes = [
-            (self._outcome(before), self._outcome(after))
-            for index in range(questions.num_shards)
-            for before, after in paired(sides[0], sides[1], index, view(Answered, Reasons))
+            (before.get(key) or _all_wrong(outcome), after.get(key) or _all_wrong(outcome))
+            for key, outcome in (before | after).items()
         ]
-        if not outcomes:
+        if before.keys().isdisjoint(after):
             raise DataError(
                 f"Benchmark '{self.options.name}': no question has a verdict for both models. The reasons are in "
                 f"failures.jsonl of its stages in {questions.folder.parent}."
@@ -287,6 +287,11 @@ class BenchmarkStage(WholeStage):
             num_contaminated=0 if self.decontaminated else self._contaminated(questions, context),
         )
         return {"benchmark": asdict(result)}
+
+    def _outcomes(self, side: list[Artifact]) -> dict[str, Outcome]:
+        record = view(Answered, Reasons)
+        rows = (row for index in each_shard(side) for row in read_rows(side, index, record))
+        return {row.prompt_id: self._outcome(row) for row in rows}
 
     def _outcome(self, row: Any) -> Outcome:
         # The stored reward of a response without an answer is only a little below the worst of the others.
@@ -317,6 +322,12 @@ class BenchmarkStage(WholeStage):
         texts = (text for row in _rows(questions, Prompt) for text in original_questions(original(row)))
         asked = Benchmarks((text, self.options.name) for text in texts)
         return sum(bool(asked.found_in(row)) for row in _rows(training, self.training.record))
+
+
+def _all_wrong(other: Outcome) -> Outcome:
+    """Of a question that has failed for only one model. `other` is the other model's outcome."""
+    none = np.zeros(len(other.right), bool)
+    return replace(other, right=none, rewards=none * 0.0, truncated=none, reasons=("failed",) * len(none))
 
 
 def _rows(artifact: Artifact, record: type[Prompt]) -> Iterator[Prompt]:

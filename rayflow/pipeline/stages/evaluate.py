@@ -12,6 +12,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from rayflow.config import EvaluationOptions
+from rayflow.config.evaluate import IntervalOptions
 from rayflow.core.options import KindOptions, build
 from rayflow.core.rows import Answered, Answers, ComparedVerdict, Failure, Prompt, Verdict
 from rayflow.core.schema import to_table, view
@@ -35,14 +36,16 @@ class EvaluateStage(WholeStage):
     Attributes:
         policy, baseline: the stages of each side, up to their rewards where the reward is pointwise.
         compared: the stage in which a pairwise reward judged both; None: the rewards are compared here.
+        is_baseline_sampled: whether a model writes the baseline's responses, which are not targets or given.
     """
 
     policy: tuple[str, ...]
     baseline: tuple[str, ...]
-    options: EvaluationOptions
+    options: EvaluationOptions | IntervalOptions
     seed: int
     reward: KindOptions
     compared: str | None = None
+    is_baseline_sampled: bool = True
 
     def __post_init__(self) -> None:
         sides = (*self.policy, *(name for name in self.baseline if name not in self.policy))
@@ -96,9 +99,7 @@ class EvaluateStage(WholeStage):
         baseline = [artifacts[name] for name in self.baseline]
         if self.compared is None:
             scored = paired(policy, baseline, index, view(Answered, CriterionWeights))
-            reward = build("reward", self.reward)
-            sides = (_on_one_scale(*pair, reward) for pair in scored if on_same_criteria(*pair))
-            return [pair for pair in sides if pair is not None]
+            return on_one_scale(scored, build("reward", self.reward))
         rows = read_rows([artifacts[self.compared]], index, ComparedVerdict)
         judged = {row.prompt_id: row for row in rows}
         return [
@@ -109,6 +110,12 @@ class EvaluateStage(WholeStage):
             for p, b in paired(policy, baseline, index, Answers)
             if p.prompt_id in judged
         ]
+
+
+def on_one_scale(pairs: Sequence[tuple[Answered, Answered]], reward: Any) -> list[tuple[Answered, Answered]]:
+    """The (policy, baseline) rows whose rewards can be compared, with the rewards that count."""
+    scaled = (_on_one_scale(*pair, reward) for pair in pairs if on_same_criteria(*pair))
+    return [pair for pair in scaled if pair is not None]
 
 
 def _on_one_scale(policy: Answered, baseline: Answered, reward: Any) -> tuple[Answered, Answered] | None:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 
+from rayflow.core.formatting import percent
 from rayflow.core.options import KindOptions, build
 from rayflow.core.outcomes import PromptOutcomes, reaches
 from rayflow.core.rows import (
@@ -32,18 +33,19 @@ from rayflow.errors import DataError, NothingToLearnError, RewardError
 from rayflow.pairing.base import Prefer, ResponseInfo, pairing_needs
 from rayflow.pairing.labels import by_reward, without_poor_ties
 from rayflow.pairing.limits import PairLimits
+from rayflow.pipeline.plan import stored_stages
 from rayflow.pipeline.stages.base import ShardStage, read_rows, row_failure
 from rayflow.rewards.base import PairwiseReward, close_reward, judged, reward_needs
 from rayflow.storage.artifact import Artifact, each_shard
 
 NO_PAIRS = (
-    "There is no preference pair to train on: every group's accepted responses are tied or too few. Check that "
-    "the rewards differ within a prompt, raise select.num_accepted, or set pair.ties."
+    "There is no preference pair to train on: the accepted responses of every prompt are tied or too few."
 )
 ALL_WRONG_ADVICE = (
     "If the answers are wrong, check that the reward can parse them (the reasons are in the report), and raise "
     "sample.max_tokens or sample.num_candidates, or use easier prompts or a stronger model."
 )
+_OFTEN_TRUNCATED = 0.5
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,7 +66,7 @@ class PairStage(ShardStage):
         limits: which of the pairs are not kept.
         needed: whether the loss learns from pairs alone; not part of what the pairs are.
         min_reward: pairs whose chosen response has a lower reward are dropped; the selection's identity holds it.
-        scores_at: a verifier's scores, from which the error says why there is no pair; None for other rewards.
+        scores_at: a verifier's scores, in which the error counts right answers; None for other rewards.
         drops_poor_ties: see `without_poor_ties`.
     """
 
@@ -186,32 +188,76 @@ class PairStage(ShardStage):
             return
         shards = (artifact.shards.read(index, ("pairs",)) for index in range(artifact.num_shards))
         if not any(len(pairs) for shard in shards for pairs in shard["pairs"].to_pylist()):
-            raise NothingToLearnError(f"{self._why_no_pairs()} Nothing after {artifact.folder} was computed.")
+            cause = " ".join(self._why_no_pairs(artifact))
+            raise NothingToLearnError(f"{NO_PAIRS} {cause} Nothing after {artifact.folder} was computed.")
 
-    def _why_no_pairs(self) -> str:
-        if self.scores_at is None:
-            return NO_PAIRS
-        shards = each_shard([self.scores_at])
-        counts = PromptOutcomes.of(
-            row.rewards for i in shards for row in read_rows([self.scores_at], i, Scores)
-        )
-        advice = [ALL_WRONG_ADVICE] if counts.all_wrong else []
-        if counts.all_right:
-            advice.append("If they are right, use harder prompts, or raise sample.temperature.")
-        if counts.mixed:
-            advice.append(
-                "The prompts with both gave no pair under this selection and pairing: use select: all with "
-                "pair: right_wrong, and check min_reward, pair.min_margin and pair_limits."
+    def _why_no_pairs(self, artifact: Artifact) -> Iterator[str]:
+        """Sentences on what the stored responses and rewards show, and on the settings that can change it."""
+        stored = {name: Artifact(each[-1]) for name, each in stored_stages(artifact.folder.parent).items()}
+        sample, scores = stored.get("sample"), self.scores_at or stored.get("score")
+        rewards = [row.rewards for row in _all_rows(scores if self.scored else None, Scores)]
+        are_tied = bool(rewards) and all(len(set(each)) <= 1 for each in rewards)
+        counts = PromptOutcomes.of(rewards)
+        if are_tied and len(common := {value for each in rewards for value in each[:1]}) == 1:
+            yield f"Every response has the reward {common.pop():g}."
+        elif are_tied:
+            yield "The responses to each prompt have the same reward."
+        if self.scores_at is not None:
+            yield (
+                f"Of {counts.num_prompts:,} prompts, {counts.all_wrong:,} have no right answer, "
+                f"{counts.all_right:,} only right ones and {counts.mixed:,} both."
             )
-        return (
-            f"There is no preference pair to train on. Of {counts.num_prompts:,} prompts, {counts.all_wrong:,} have no "
-            f"right answer, {counts.all_right:,} only right ones and {counts.mixed:,} both. {' '.join(advice)}"
-        )
+
+        is_sampled = sample is not None and "engine" in (sample.identity or {})
+        endings = [each for row in _all_rows(sample, Endings) for each in row.finish_reasons]
+        truncated = (cut_short(endings) | never_answered(endings)).sum() / max(1, len(endings))
+        if not are_tied:
+            yield self._filter_advice(stored.get("select"))
+        elif not is_sampled:
+            yield "A prompt needs responses with different rewards: check the data's scores, or the reward."
+        elif truncated < _OFTEN_TRUNCATED or counts.all_right:
+            yield from self._tie_advice(counts)
+        if truncated:
+            yield f"{percent(truncated, 0)} of the responses were truncated."
+        if is_sampled and truncated >= _OFTEN_TRUNCATED:
+            yield "Raise sample.max_tokens, or set sample.stop if the model writes on after its answer."
+
+    def _tie_advice(self, counts: PromptOutcomes) -> Iterator[str]:
+        if self.scores_at is None:
+            yield (
+                "Check the reward with `rayflow try-reward`. If it is right, raise sample.num_candidates or "
+                "sample.temperature, so that the responses differ more."
+            )
+            return
+        if counts.all_wrong:
+            yield ALL_WRONG_ADVICE
+        if counts.all_right:
+            yield "If they are right, use harder prompts, or raise sample.temperature."
+
+    def _filter_advice(self, select: Artifact | None) -> str:
+        """Where rewards differ, a setting has dropped the pairs. Only those that this run applies are named."""
+        selection = ((select and select.identity) or {}).get("select", {})
+        remedies = ["set select: all"] if selection.get("kind", "all") != "all" else []
+        remedies += ["lower select.min_reward"] if self.min_reward is not None else []
+        remedies += [
+            f"lower pair.{name}"
+            for name in ("min_reward", "min_margin", "eta")
+            if getattr(self.options, name, None) is not None
+        ]
+        remedies += ["relax pair_limits"] if self.limits.is_set else []
+        advice = ", or ".join(remedies) or "try another pairing"
+        return f"This selection and the pairing '{self.options.kind}' kept no pair: {advice}."
 
     def close(self) -> None:
         """End what the ranker has started, and drop its model."""
         close_reward(self._ranker)
         self._ranker = None
+
+
+def _all_rows(artifact: Artifact | None, columns: type[Any]) -> Iterator[Any]:
+    if artifact is not None and artifact.committed:
+        for index in each_shard([artifact]):
+            yield from read_rows([artifact], index, columns)
 
 
 def response_info(row: Any) -> ResponseInfo:

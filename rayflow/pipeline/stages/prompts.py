@@ -110,23 +110,17 @@ class PromptStage(WholeStage):
         is_begun = artifact.identity is not None
         size = (is_begun and artifact.shard_size) or self.shard_size
         done = artifact.shards.committed() if is_begun else set()
-        # Of a stage that was begun before there was metadata, no shard gets any: a reward sees all rows alike.
-        columns = artifact.shards.read(min(done)).column_names if done else None
 
         def write(shard: tuple[int, tuple[list[Prompt], list[Failure]]]) -> None:
             index, (rows, failures) = shard
             if index not in done:
-                table = to_table(rows, self.writes)
-                if columns is not None and "metadata" not in columns:
-                    table = table.drop_columns("metadata")
-                artifact.shards.write(index, table, failures=failures)
+                artifact.shards.write(index, to_table(rows, self.writes), failures=failures)
             elif artifact.shards.read(index, ["prompt_id"])["prompt_id"].to_pylist() != [
                 r.prompt_id for r in rows
             ]:
                 raise ArtifactError(
                     f"{artifact.folder} was started with another reading of {self.source.name}: shard {index} "
-                    "holds different prompts. Restore reader_version next to path, or use --force-stage "
-                    f"{self.name}."
+                    f"holds different prompts. Use --force-stage {self.name}."
                 )
 
         shards = self._shards(size, _progress(context.console, self.name), taken, reasons)

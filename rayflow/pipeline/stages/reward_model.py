@@ -90,7 +90,7 @@ class ByHash:
 
     def sides(self, source: PromptSource) -> Sides:
         """See `HeldOut`."""
-        if source.reader_version < 3 and source.split_by is None:
+        if source.split_rule == "exact" and source.split_by is None:
             return lambda row: (self._has_key(name_of(row)), False)
         return Split(split_keys(source), self._has_key).side
 
@@ -112,7 +112,7 @@ class ByFile:
         """See `HeldOut`."""
 
         def name(row: Prompt) -> str:
-            return name_of(row) if source.reader_version < 3 else prompt_id(normalized(row.text), ())
+            return name_of(row) if source.split_rule == "exact" else prompt_id(normalized(row.text), ())
 
         names = {
             name(row)

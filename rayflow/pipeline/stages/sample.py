@@ -503,7 +503,7 @@ def behind(row: Any, made: Candidates) -> Candidates:
     """A prompt's candidates with further ones behind them; prompt and seed are the first draw's."""
     first, columns = _by_candidate(row), dict[str, Any]()
     for name, later in _by_candidate(made).items():
-        if name not in first:  # an earlier version has stored the first draw without origins
+        if name not in first:  # the first draw is stored without origins
             columns[name] = ()
         else:
             columns[name] = (

@@ -18,19 +18,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from rayflow.core.formatting import duration, percent, verbatim
-from rayflow.core.options import KindOptions, build
+from rayflow.core.options import KindOptions
 from rayflow.core.rows import Row
 from rayflow.core.verdict_rules import Rule
 from rayflow.errors import DivergedError
-from rayflow.evaluation.limits import check_limits
-from rayflow.evaluation.verdict import Comparison, model_verdict
+from rayflow.evaluation.verdict import Comparison
 from rayflow.models.resolve import CHECKSUMS, fetched
-from rayflow.pipeline.comparison import comparison_of, seen_prompts
-from rayflow.pipeline.stages.base import StageContext, Step, read_rows
+from rayflow.pipeline.stages.base import Stage, StageContext, Step, read_rows
 from rayflow.pipeline.stages.drift import drift_of
 from rayflow.pipeline.stages.evaluate import EvaluateStage
-from rayflow.pipeline.stages.measure import answered_rows
 from rayflow.pipeline.stages.train import TrainStage
+from rayflow.pipeline.verdict.comparison import comparison_of, seen_prompts
+from rayflow.pipeline.verdict.decide import Evidence, decide
 from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.files import read_json, replacing, write_json
 from rayflow.storage.paths import Place, delete, move
@@ -177,40 +176,41 @@ class SearchStage(TrainStage):
         choose, steps, begin = self.options.choose, self.measuring(model), time.monotonic()
         assert choose is not None and choose.limits is not None
         artifacts = context.run_steps(steps, folder) if steps else {}
-        rewards, drift = [build("reward", each) for each in self.rewards], drift_of(artifacts)
-        candidate = replace(candidate, drift=drift.kl if drift else None)
-        if not self.options.validates:
-            broken = check_limits(choose.limits, (), drift, rewards).broken
-            return replace(candidate, broken=broken, validation_seconds=time.monotonic() - begin)
-        verdict = steps[-1][0]
-        assert isinstance(verdict, EvaluateStage)
-        comparison = self._comparison(context, verdict, artifacts)
-        result = comparison.result
-        is_confirmed = len(rewards) > 1 and result.win_rate > 0.5
-        limits = check_limits(choose.limits, answered_rows(verdict, artifacts), drift, rewards, is_confirmed)
-        decided = model_verdict([comparison], limits.broken)
-        # The model's own failures are losses.
-        answered = result.num_prompts / (result.num_prompts + comparison.num_failed)
-        return replace(
+        evidence = Evidence(drift=drift_of(artifacts), is_validation=True)
+        if self.options.validates:
+            comparison = self._comparison(context, steps[-1][0], artifacts)
+            is_opinion = len(self.rewards) > 1
+            evidence = replace(
+                evidence,
+                second=[comparison] if is_opinion else [],
+                training=None if is_opinion else comparison,
+            )
+        verdict = decide(evidence, choose.limits, self.rewards)
+        candidate = replace(
             candidate,
-            **{name: getattr(result, name) * answered for name in ("win_rate", "low", "high")},
-            reward=result.policy_reward,
-            tie_margin=tie_margin(result.win_rate, result.low, result.high),
-            has_mean_gain=comparison.has_mean_gain,
-            broken=decided.broken,
-            reasons=decided.reasons,
+            drift=verdict.drift.kl if verdict.drift else None,
+            broken=verdict.broken,
             validation_seconds=time.monotonic() - begin,
         )
+        if (result := verdict.deciding) is None:
+            return candidate
+        return replace(
+            candidate,
+            win_rate=result.win_rate,
+            low=result.low,
+            high=result.high,
+            reward=result.policy_reward,
+            tie_margin=tie_margin(result.win_rate, result.low, result.high),
+            has_mean_gain=result.has_mean_gain,
+            reasons=verdict.reasons,
+        )
 
-    def _comparison(
-        self, context: StageContext, stage: EvaluateStage, artifacts: dict[str, Artifact]
-    ) -> Comparison:
-        """On the unseen validation prompts, or on all where there are none."""
-        if self.set_aside is None:
-            seen = seen_prompts(artifacts[stage.policy[0]], [context.artifacts["prompts"]])
-            if (comparison := comparison_of(stage, artifacts, seen)).rows:
-                return comparison
-        return comparison_of(stage, artifacts, ())
+    def _comparison(self, context: StageContext, stage: Stage, artifacts: dict[str, Artifact]) -> Comparison:
+        assert isinstance(stage, EvaluateStage)
+        seen = (
+            () if self.set_aside else seen_prompts(artifacts[stage.policy[0]], [context.artifacts["prompts"]])
+        )
+        return comparison_of(stage, artifacts, seen).shown
 
     def _why_not_averaged(self, folder: Place, rate: float) -> str:
         from rayflow.training.averaging import why_not_averaged

@@ -18,6 +18,7 @@ from rayflow.errors import DataError
 from rayflow.pipeline.stages.base import StageContext, WholeStage, read_rows
 from rayflow.sources.dedup import normalized
 from rayflow.sources.holdout import SplitKeys, unit_of
+from rayflow.sources.options import SplitRule
 from rayflow.storage.artifact import each_shard
 
 FRACTION, MAX_PROMPTS = 0.2, 256
@@ -34,14 +35,14 @@ class SetAsideStage(WholeStage):
     """Takes the prompts with the lowest hash, so that rounds and nights set the same ones aside."""
 
     shard_size: int
-    reader_version: int = 3
+    split_rule: SplitRule = "normalized"
 
     writes = Prompt
 
     def identity(self) -> dict[str, Any]:
         """The rule."""
         rule = {"fraction": FRACTION, "max_prompts": MAX_PROMPTS}
-        return rule | {"keys": "normalized"} if self.reader_version > 2 else rule
+        return rule | {"keys": "normalized"} if self.split_rule == "normalized" else rule
 
     def run(self, context: StageContext) -> dict[str, Any]:
         """Write the shards.
@@ -55,12 +56,12 @@ class SetAsideStage(WholeStage):
         def rows() -> Any:
             return (row for index in each_shard([source]) for row in read_rows([source], index, Prompt))
 
-        keys, wanted = SplitKeys(self.reader_version, lambda: [rows()]), num_set_aside(total)
+        keys, wanted = SplitKeys(self.split_rule, lambda: [rows()]), num_set_aside(total)
 
         def position(row: Prompt) -> int:
             return derive(0, "set aside", keys.key(row))
 
-        if self.reader_version > 2:
+        if self.split_rule == "normalized":
             positions = _lowest_groups(map(position, rows()), wanted)
         else:
             positions = set(heapq.nsmallest(wanted, map(position, rows())))

@@ -1,6 +1,6 @@
 """Stored stages that the user's code made before it was edited, and what `on_code_change` does about them.
 
-A digest is no part of a stage's fingerprint. So a stage that an earlier version stored without one stays valid, and a
+A digest is no part of a stage's fingerprint. So a stage that is stored without one stays valid, and a
 change that means nothing can be accepted.
 """
 

@@ -11,7 +11,6 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 from types import FunctionType, ModuleType
 from typing import Any
 
-from rayflow.core.registry import MOVED
 from rayflow.errors import ConfigError
 from rayflow.pipeline.user_code.object_digest import describe, instructions, nested_code
 from rayflow.pipeline.user_code.source_digest import UsedModule, digest_of, used_modules, user_file
@@ -62,7 +61,7 @@ def read_user_code(target: str, check_imported: bool = True) -> UserCode:
     Raises:
         ConfigError: with `check_imported`, this process has imported an earlier version of that code.
     """
-    module_name, _, name = MOVED.get(target, target).partition(":")
+    module_name, _, name = target.partition(":")
     roots: list[tuple[str, Chain]] = [(module_name, (name,))]
     lines: dict[str, list[str]] = {}
     module = sys.modules.get(module_name)

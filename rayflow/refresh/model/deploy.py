@@ -72,7 +72,7 @@ def read_deployment(folder: RefreshFolder) -> Deployment:
     path = folder.root / _FILE
     if not path.is_file():
         return Deployment()
-    data = FORMAT.upgraded(read_json(path), path)
+    data = FORMAT.checked(read_json(path), path)
     del data["format"]
     return Deployment(**data | {"command": tuple(data["command"])})
 

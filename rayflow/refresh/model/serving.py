@@ -107,7 +107,7 @@ def read_pointer(folder: RefreshFolder) -> Pointer | None:
     path = folder.root / POINTER
     if not path.is_file():
         return None
-    data = FORMAT.upgraded(read_json(path), path)
+    data = FORMAT.checked(read_json(path), path)
     del data["format"]
     pointer = Pointer(**data | {"served": tuple(ServedModel(**each) for each in data["served"])})
     return replace(pointer, model=pointer.lineage()[0].location(folder))

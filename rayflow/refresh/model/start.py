@@ -7,9 +7,10 @@ from collections.abc import Callable
 from rayflow.config.refresh import RefreshConfig
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
-from rayflow.pipeline.plans.evaluation import trained_by
-from rayflow.pipeline.rounds.history import result_run
-from rayflow.pipeline.run_dir import begun_configs, is_worse
+from rayflow.pipeline.plans.evaluation import result_model
+from rayflow.pipeline.result import harm_of, keeps_start, refuse_harmful, result_note
+from rayflow.pipeline.run_dir import begun_configs
+from rayflow.refresh.folder import RefreshFolder
 from rayflow.storage.paths import as_place
 
 
@@ -23,7 +24,12 @@ def with_trained_model(config: RefreshConfig, warn: Callable[[str], None]) -> Re
                 "to the model that the nights start from."
             )
         return config
-    run = result_run(place)
-    if is_worse(run) and not config.root.exists():
-        warn(f"Warning: the nights start from the model of {config.model}, whose verdict is 'worse'.")
-    return config.model_copy(update={"model": str(trained_by(run))})
+    if not RefreshFolder(
+        config.root
+    ).last_config:  # a refused night leaves the directory, with only its history
+        refuse_harmful(place)
+        if keeps_start(place):
+            warn(result_note(place))
+        elif harm := harm_of(place):
+            warn(f"Warning: the nights start from the model of {config.model}, which is worse. {harm}")
+    return config.model_copy(update={"model": result_model(place)})

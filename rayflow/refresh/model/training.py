@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import cached_property
@@ -24,29 +25,33 @@ from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.prompt_format import prompt_format, write_prompt_format
+from rayflow.pipeline.result import result_run
 from rayflow.pipeline.reuse import Shelf
 from rayflow.pipeline.rounds.configs import round_config, starting_at
-from rayflow.pipeline.rounds.history import read_history, result_run, round_folders
+from rayflow.pipeline.rounds.history import read_history, round_folders
 from rayflow.pipeline.run_dir import stored_config
 from rayflow.pipeline.stages.drift import START_STAGES
 from rayflow.pipeline.token_count import computed_tokens
 from rayflow.pipeline.user_code.changes import CurrentCode
+from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.history import ModelResult, Standing, TrainingResult
 from rayflow.refresh.model.continual import plan_training
-from rayflow.refresh.model.gate import failed_checks, judge_model
+from rayflow.refresh.model.gate import failed_checks, judge_model, stored_verdict
 from rayflow.refresh.model.serving import INITIAL, Pointer
 from rayflow.refresh.retention import is_run_gone, remove_groups, training_run
 from rayflow.refresh.table.changes import Attempt, stored_prompts
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.export import export, table_rows
-from rayflow.refresh.table.recipe import TODO_LAYOUT, internal_chat
+from rayflow.refresh.table.recipe import TODO_LAYOUT
 from rayflow.refresh.todo import line
 from rayflow.report.data_set import CARD
 from rayflow.storage.artifact import Artifact, fingerprint
-from rayflow.storage.files import numbers, read_json
+from rayflow.storage.files import numbers
 from rayflow.storage.paths import Place, delete, delete_remains, new_folder
 from rayflow.training.options import MAY_BE_WANTED
+
+_OF_UNCHANGED_MODEL = re.compile(r"bench-.+-(prompts|sample-baseline|sample-original)")
 
 
 class Training:
@@ -71,7 +76,7 @@ class Training:
             start = pointer.model if config.refresh.promote.start_from == "service" else config.model
             start = self.plan.continued.path if self.plan.continued else start
             evaluate = config.evaluate.against(pointer.model, config.model)
-            if is_continual and pointer.version != INITIAL:
+            if pointer.version != INITIAL:
                 evaluate = evaluate.model_copy(update={"original_model": config.model})
             config = config.model_copy(update={"model": start, "evaluate": evaluate})
         if config.train.learning_rate == "auto" and not (is_continual and pointer):
@@ -149,7 +154,8 @@ class Training:
         for version in sorted(numbers(self._folder.models), reverse=True)[:2]:
             if version < self._version and not is_run_gone(self._folder, version):
                 shelf.add(training_run(self._folder, version))
-        shelf.fill(plan, (*START_STAGES, "eval-prompts", "eval-sample-sft", "original-sample"))
+        benchmarks = [name for name in plan.stages if _OF_UNCHANGED_MODEL.fullmatch(name)]
+        shelf.fill(plan, (*START_STAGES, "eval-prompts", "eval-sample-sft", "original-sample", *benchmarks))
 
     def result(self, options: PromoteOptions | None) -> ModelResult:
         """The verdict on the finished run (see `judge_model`), with the record of its training."""
@@ -161,11 +167,12 @@ class Training:
             result = replace(
                 result, standing=Standing(win_rate=result.win_rate, low=result.low, high=result.high)
             )
-        summary = read_json(run.root / "summary.json")
-        choice, rows = summary["choice"], self.plan.rows
-        trained = {each["learning_rate"]: each for each in choice["candidates"] if each["scale"] == 1}
-        rate = choice["learning_rate"] or min(trained)
-        judged = choice if choice["learning_rate"] else trained[rate]
+        verdict, rows = stored_verdict(run), self.plan.rows
+        trained = {
+            each.learning_rate: each for each in verdict.candidates if each.learning_rate and each.scale == 1
+        }
+        rate = verdict.learning_rate or min(trained)
+        judged = verdict if verdict.learning_rate else trained[rate]
         sampling = Attempt(self._folder.attempts / self._folder.record(self._version).attempt).run
         training = TrainingResult(
             num_rows=rows.total,
@@ -175,10 +182,11 @@ class Training:
             settings=self.plan.settings,
             learning_rate=rate,
             stay_close=run.train.stay_close,
-            drift=trained[rate]["drift"] if trained else result.drift,
-            failed=failed_checks(run, summary, judged, options) if options and result.reasons else [],
+            drift=trained[rate].drift if trained else result.drift,
+            failed=failed_checks(verdict, judged, options) if options and result.reasons else [],
             base=resolve_model(self.plan.config.model),
             served=self._pointer.version if self._pointer else None,
+            change=self._pointer.change if self._pointer else None,
             continued=self.plan.continued.version if self.plan.continued else None,
         )
         return replace(result, training=training)
@@ -214,9 +222,9 @@ class Training:
 
 def _last_winner(folder: RefreshFolder, version: int) -> float | None:
     """The learning rate of the latest earlier night that has kept a trained model."""
-    summaries = (training_run(folder, earlier) / "summary.json" for earlier in range(version - 1, -1, -1))
-    choices = (read_json(path).get("choice") or {} for path in summaries if path.exists())
-    return next(filter(None, (choice.get("learning_rate") for choice in choices)), None)
+    runs = (result_run(training_run(folder, earlier)) for earlier in range(version - 1, -1, -1))
+    verdicts = filter(None, map(read_verdict, runs))
+    return next(filter(None, (verdict.learning_rate for verdict in verdicts)), None)
 
 
 def train_config(
@@ -235,16 +243,16 @@ def train_config(
     data["prompts"]["train"] = {
         "path": str(groups / "data"),
         "layout": {"kind": TODO_LAYOUT if is_given else "groups"},
-        "reader_version": max(2, config.prompts.train.reader_version),  # a table keeps its validation prompts
+        "split_rule": config.prompts.train.split_rule,
+        "chat": False,
     }
-    data["prompts"]["train"]["chat"] = internal_chat(training_run(folder, version))
     # What the sampler said of its tokens is not in the table: texts are encoded anew, and the reference reads them.
     data["reference"]["source"] = "recompute"
     _leave_out_sampling(data, config)
     if config.train.searches and not config.train.validates:
         data["prompts"]["validation"] = None
     if config.refresh.continual is None and config.prompts.evaluation and not config.train.searches:
-        # A table from before `continual` keeps its gate.
+        # Without `continual`, every fault holds a model back.
         data["evaluate"]["limits"] = data["evaluate"]["limits"] or {"enforce": [*MAY_BE_WANTED]}
     run = RunConfig.model_validate(data)
     # As it is run, and stored: with the overrides of its one round.
@@ -271,7 +279,8 @@ def _is_other_job(run: RunConfig) -> bool:
     had_rounds = read_history(run.root) is not None
     if not (run.root / "config.yaml").exists() or (run.rounds.num == 1 and not had_rounds):
         return False
-    adjustable = {"compute", "budget", "track", "runs_dir"}
+    adjustable: dict[str, Any] = dict.fromkeys(("compute", "budget", "track", "runs_dir"), True)
+    adjustable["evaluate"] = {"original_model"}  # it only adds stages to the evaluation
     stored = stored_config(run.root, RunConfig)
     return stored.model_dump(exclude=adjustable) != run.model_dump(exclude=adjustable)
 

@@ -71,7 +71,7 @@ def read_checks(folder: RefreshFolder) -> list[RewardCheck]:
     """Oldest first."""
     checks = []
     for number in sorted(numbers(folder.rewards)):
-        data = FORMAT.upgraded(read_json(_path(folder, number)), _path(folder, number))
+        data = FORMAT.checked(read_json(_path(folder, number)), _path(folder, number))
         del data["format"]
         data |= {
             name: data[name] and Agreement(**data[name]) for name in ("agreement", "held_out", "retrained")

@@ -569,7 +569,7 @@ def begin(
     """
     date = request.date
     attempt, number = newest(folder, date)
-    recipe = recipe_of(settings)
+    recipe = recipe_of(settings, RefreshFolder(config.root).fingerprints)
     wanted = _identity(base, recipe, config) | ({"recompute": True} if request.recompute else {})
     told = ""
     if attempt is not None and not attempt.done:

@@ -1,8 +1,8 @@
 """Which revision of the user's code makes a table's rows.
 
 `code.json` lists, for each part of the recipe, the digests that refreshes have seen, the newest last. Each has a
-revision number, which is part of the recipe. The first is 0 and leaves the recipe as it is, so rows that an earlier
-version wrote without a digest stay valid.
+revision number, which is part of the recipe. The first is 0 and leaves the recipe as it is, so rows that were
+written without a digest stay valid.
 """
 
 from __future__ import annotations

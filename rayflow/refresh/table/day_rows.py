@@ -38,7 +38,7 @@ class DayRows:
         return ids
 
     def is_superseded(self, prompt_id: str, day: str, computed_on: str) -> bool:
-        """Whether a later day's file has the prompt too. For rows from before 0.6.0, the row's date must tell."""
+        """Whether a later day's file has the prompt too. Where a day lists no prompts, the row's date must tell."""
         last = self._last_days.get(prompt_id, computed_on)
         return last > day and (last not in self._read or prompt_id in self._read[last])
 

@@ -295,7 +295,7 @@ class PreferenceTable:
 
     @_retried
     def _add_columns(self) -> None:
-        """Those that the table does not have yet, because an earlier rayflow made it."""
+        """Those that the table does not have yet."""
         table = self._open()
         known = {field.name for field in table.schema().fields}
         if new := [field for field in SCHEMA if field.name not in known]:
@@ -637,7 +637,7 @@ def _rest(file: pq.ParquetFile, partition: Partition, stays: pa.Array) -> Iterab
         for name, value in zip(PARTITIONS, partition, strict=True):
             table = table.append_column(name, pa.repeat(pa.scalar(value, pa.string()), table.num_rows))
         for column in SCHEMA:
-            if column.name not in table.column_names:  # an earlier rayflow wrote the file
+            if column.name not in table.column_names:  # the file is older than the column
                 table = table.append_column(column, pa.nulls(table.num_rows, column.type))
         yield table.select(SCHEMA.names).cast(SCHEMA)
 

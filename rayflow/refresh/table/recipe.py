@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 from typing import Any
 
 from rayflow.config import PromptSource, RunConfig
-from rayflow.config.load import read_settings
 from rayflow.config.refresh import RefreshConfig
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt
@@ -126,9 +125,10 @@ def settings_of(plan: Plan) -> dict[str, dict[str, Any]]:
     }
 
 
-def recipe_of(settings: dict[str, dict[str, Any]]) -> Recipe:
-    """The recipe of a plan's settings (see `settings_of`)."""
-    prints = {name: fingerprint(made_of) for name, made_of in settings.items() if name != "policy"}
+def recipe_of(settings: dict[str, dict[str, Any]], names: Mapping[str, str]) -> Recipe:
+    """The recipe of a plan's settings (see `settings_of`), in a table whose `fingerprints` are `names`."""
+    prints = {part: fingerprint(made_of) for part, made_of in settings.items() if part != "policy"}
+    prints = {part: names.get(each, each) for part, each in prints.items()}
     return Recipe(policy=_policy_name(**settings["policy"]), **prints)
 
 
@@ -224,9 +224,7 @@ def run_config(config: RefreshConfig, folder: Place, settings: dict, todo: Place
     """The refresh's configuration as that of a run in `folder` that only samples, scores, selects and pairs."""
     data = config.model_dump(mode="json", exclude={"refresh"})
     data |= {"name": folder.name, "runs_dir": str(folder.parent), "notify": None, **settings}
-    data["prompts"] = {
-        "train": {"path": str(todo), "layout": {"kind": TODO_LAYOUT}, "chat": internal_chat(folder)}
-    }
+    data["prompts"] = {"train": {"path": str(todo), "layout": {"kind": TODO_LAYOUT}, "chat": False}}
     data |= {} if config.selects else {"score": "needed"}
     if config.rounds.num != 1:
         data["rounds"], data["budget"] = {}, for_endpoints(config.budget)
@@ -234,15 +232,6 @@ def run_config(config: RefreshConfig, folder: Place, settings: dict, todo: Place
     data["evaluate"]["benchmarks"] = []  # their questions were left out when the prompts were chosen
     data["sample"]["logprobs"] = "always"  # the table has a column of them
     return RunConfig.model_validate(data)
-
-
-def internal_chat(run: Place) -> bool | None:
-    """`chat` of a file that a refresh writes for one of its runs: the prompts in it have their final form.
-
-    A run that was begun without the setting keeps that, because it is in the fingerprint of its prompts.
-    """
-    stored = run / "config.yaml"
-    return read_settings(stored)["prompts"]["train"].get("chat") if stored.exists() else False
 
 
 def check_rows(num_rows: int, num_todo: int) -> None:

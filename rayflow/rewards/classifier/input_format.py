@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 from rayflow.models.chat.template import PAIR_ENCODING, POLICY_ENCODING
 
-InputFormat = Literal["chat", "pair", "text", "response", "policy", "legacy"]
+InputFormat = Literal["chat", "pair", "text", "response", "policy"]
 
 DESCRIPTIONS: dict[InputFormat, str] = {
     "chat": "prompt and response as a conversation in its chat template",
@@ -16,7 +16,6 @@ DESCRIPTIONS: dict[InputFormat, str] = {
     "text": "prompt and response as one text",
     "response": "the response alone",
     "policy": "the tokens that a policy reads and generates",
-    "legacy": "one text, in its chat template only for chat prompts",
 }
 
 _PAIR_LABELS = frozenset({"entailment", "equivalent", "duplicate", "paraphrase"})

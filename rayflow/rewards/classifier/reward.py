@@ -14,11 +14,9 @@ from typing import Annotated, Any, ClassVar, Literal
 import numpy as np
 from pydantic import Field, field_validator, model_validator
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, DataError, RewardError, StageError
-from rayflow.models.chat.template import PAIR_ENCODING
 from rayflow.models.fused_layers import fuse_layers
 from rayflow.models.loading import classifier_config, load_sequence_classifier
 from rayflow.models.prefix_sharing import why_not_shared
@@ -26,7 +24,7 @@ from rayflow.models.resolve import base_of, config_path, loadable, resolve_model
 from rayflow.rewards.base import PointwiseOptions
 from rayflow.rewards.classifier.head import classifier_labels, label_index, require_classifier
 from rayflow.rewards.classifier.input_encoder import Encoded, InputEncoder, Pooling, Truncation
-from rayflow.rewards.classifier.input_format import InputFormat, detect_format, is_decoder, trained_by_rayflow
+from rayflow.rewards.classifier.input_format import InputFormat, detect_format, is_decoder
 from rayflow.rewards.classifier.transformers_scorer import TransformersScorer
 from rayflow.rewards.classifier.vllm_scorer import VllmScorer, vllm_serves, why_not_served
 from rayflow.rewards.models import Dtype, checked_max_length, load_config, load_weights, stored_dtype
@@ -64,8 +62,7 @@ class ClassifierReward:
                 prompt, unless `truncation` is set.
             label: name or index of the logit to use as the reward. Required for a model with several labels.
             input_format: how prompt and response are given to the model: "chat", "pair", "text", "response" or
-                "policy". "auto" infers it from the model's files. "legacy" is the format of runs that predate this
-                setting.
+                "policy". "auto" infers it from the model's files.
             chat_template: a Jinja chat template that replaces the tokenizer's.
             truncation: how to truncate a "pair" input that is too long. "prompt" drops the start of the prompt and
                 keeps the full response; "longest_first" drops the end of the longer text, as transformers does.
@@ -87,10 +84,10 @@ class ClassifierReward:
         batch_tokens: int = Field(default=16384, gt=0)
         max_length: int | None = Field(default=None, gt=0)
         label: Annotated[int, Field(ge=0)] | str | None = Field(default=None, union_mode="left_to_right")
-        input_format: Annotated[Literal["auto", InputFormat], Earlier(absent="legacy")] = "auto"
-        chat_template: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
-        truncation: Annotated[Truncation, Earlier(absent=None)] = None
-        pooling: Annotated[Pooling, Earlier(absent="last_token")] = "last_token"
+        input_format: Literal["auto", InputFormat] = "auto"
+        chat_template: str | None = Field(default=None, min_length=1)
+        truncation: Truncation = None
+        pooling: Pooling = "last_token"
 
         @field_validator("label", mode="before")
         @classmethod
@@ -158,10 +155,6 @@ class ClassifierReward:
         name = options.input_format
         if name == "auto":
             name = "chat" if options.chat_template else detect_format(config, tokenizer).name
-        elif name == "legacy" and trained_by_rayflow(config.to_dict()):
-            name = "policy"
-        elif name == "legacy" and PAIR_ENCODING in config.to_dict().items():
-            name = "pair"
         max_length = checked_max_length(options.model, config, tokenizer, options.max_length)
         encoder = InputEncoder(config, tokenizer, name, max_length, options.truncation, options.pooling)
         _check_settings(options, encoder)

@@ -15,7 +15,6 @@ from concurrent.futures import Executor
 from types import CodeType, FunctionType
 from typing import Any
 
-from rayflow.core.registry import MOVED
 from rayflow.errors import ConfigError, RewardError
 from rayflow.rewards.functions import calls
 from rayflow.rewards.functions.calls import SLICE_SECONDS, LoadedFunction, Request, value_of
@@ -74,7 +73,6 @@ class FunctionProcess:
 
 def open_function(name: str, timeout_s: float | None, in_process: bool) -> LoadedFunction | FunctionProcess:
     """The function in the process where it will be called."""
-    name = MOVED.get(name, name)
     module_name = name.partition(":")[0]
     module = sys.modules.get(module_name)
     is_ours = module_name.startswith("rayflow.")

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Generic, Literal, NamedTuple, TypeVar
 
 import numpy as np
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.rewards.base import Explained, PointwiseOptions
 from rayflow.rewards.guards import OptionalGuards
@@ -54,7 +53,7 @@ class ConclusiveOptions(VerifierOptions):
             threshold.
     """
 
-    guards: Annotated[OptionalGuards | None, Earlier(absent=None)] = None
+    guards: OptionalGuards | None = None
 
 
 class Verifier(ABC, Generic[Gold]):

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Sequence
-from typing import Annotated, Literal
+from typing import Literal
 
 from pydantic import Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.errors import RewardError
 from rayflow.rewards.verifiers.base import NO_ANSWER, RIGHT, WRONG, Verdict, Verifier
@@ -44,8 +43,8 @@ class ExactVerifier(Verifier[frozenset[str]]):
         extraction: Literal["whole", "marked"] = "whole"
         ignore_case: bool = False
         ignore_punctuation: bool = False
-        list_in_text: Annotated[Literal["alternatives", "literal"] | None, Earlier(absent=None)] = None
-        separator: Annotated[str | None, Earlier(absent=None)] = Field(default=None, min_length=1)
+        list_in_text: Literal["alternatives", "literal"] | None = None
+        separator: str | None = Field(default=None, min_length=1)
 
     is_light = True
 

@@ -10,11 +10,10 @@ import math
 import re
 from collections.abc import Sequence
 from fractions import Fraction
-from typing import Annotated, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from pydantic import Field
 
-from rayflow.core.compatibility import Earlier
 from rayflow.core.rows import Prompt
 from rayflow.errors import RewardError
 from rayflow.rewards.verifiers.base import NO_ANSWER, RIGHT, WRONG, Verdict, Verifier
@@ -97,7 +96,7 @@ class MathVerifier(Verifier[MathGold]):
         kind: str = "math"
         extraction: Extraction = "conclusion"
         cpu_seconds: float = Field(default=5.0, gt=0)
-        decimal_separator: Annotated[DecimalSeparator | None, Earlier(absent=None)] = None
+        decimal_separator: DecimalSeparator | None = None
 
         def identity(self) -> dict[str, Any]:
             """The settings, and the version of the library that compares."""

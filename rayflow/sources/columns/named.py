@@ -119,7 +119,7 @@ class NamedColumns:
                 continue
             roles[column] = f"holds {path}" if steps and role != "messages" else role
             is_taken = not steps or role in ("prompt", "messages", "response")
-            if role == "target" and self._source.reader_version > 2 and _has_other_question(row, column):
+            if role == "target" and _has_other_question(row, column):
                 is_taken = True  # or the answers in `query.0` would be read as a part of the question
             if is_taken and not (role == "target" and _is_answer_anyway(column, row)):
                 self._remove(column, values)
@@ -133,9 +133,8 @@ class NamedColumns:
                 name = "input"  # which may be a conversation too
             values[name] = None if value is MISSING else value
             placed.append(name)
-        if self._source.reader_version > 1:
-            _unwrap_requests(values)
-        is_text = self._source.reader_version > 3 and not self._in_template.isdisjoint(TOOLS_AND_IMAGES)
+        _unwrap_requests(values)
+        is_text = not self._in_template.isdisjoint(TOOLS_AND_IMAGES)
         return NamedRow(row, values, roles, placed, list(filter(self.is_in_template, row)) if is_text else ())
 
     def _is_carried(self, column: str, row: dict[str, Any]) -> bool:
@@ -146,7 +145,7 @@ class NamedColumns:
                 QUESTION in self._in_template and QUESTION not in map(standard, row)
             )
             return not (is_asked and name in _ASKED) and not (name == "split" and source.split)
-        if not self._in_template or source.reader_version < 4 or name not in TOOLS_AND_IMAGES:
+        if not self._in_template or name not in TOOLS_AND_IMAGES:
             return False
         return name in IMAGES or not _has_objects(decoded(row[column]))
 

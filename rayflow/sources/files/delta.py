@@ -106,11 +106,8 @@ def _kept_rows(table: Any) -> dict[str, np.ndarray]:
 
 
 @cache
-def snapshot(wanted: DeltaVersion, keeps_order: bool = True) -> Path:
-    """Its rows, in an order that a resumed job finds again. The copy lasts as long as this process.
-
-    Without `keeps_order`, a table with deletion vectors or column mapping is sorted, as before `reader_version` 5.
-    """
+def snapshot(wanted: DeltaVersion) -> Path:
+    """Its rows, in an order that a resumed job finds again. The copy lasts as long as this process."""
     from deltalake.exceptions import DeltaError
 
     directory = tempfile.mkdtemp(prefix="rayflow-delta-")
@@ -123,7 +120,7 @@ def snapshot(wanted: DeltaVersion, keeps_order: bool = True) -> Path:
     try:
         if not _needs_query(table):
             rows = _file_rows(table, wanted.filters)
-        elif keeps_order and _has_only_known_features(table):
+        elif _has_only_known_features(table):
             rows = _mapped_rows(table, wanted.root, files)
         else:
             rows = _queried_rows(table, wanted.filters)

@@ -91,7 +91,7 @@ def data_files(source: PromptSource) -> list[Path]:
     if source.mix:
         return [path for part in source.mix for path in data_files(part)]
     if delta := delta_version(source.path, source.revision):
-        return [snapshot(delta, source.reader_version > 4)]
+        return [snapshot(delta)]
     if is_url(source.path):
         return _fetched(Bucket.of(source.path), source.split)
     path = provided(Path(source.path).expanduser())
@@ -148,7 +148,7 @@ def read_rows(source: PromptSource, keeps_empty: bool = False) -> Iterator[RawRo
     for path, partition in zip(files, _partitions(source, files), strict=True):
         try:
             number = 0
-            for where, values in values_of(path, part, source.encoding, source.reader_version > 4):
+            for where, values in values_of(path, part, source.encoding):
                 if isinstance(values, SheetRow) and values.is_empty and not keeps_empty:
                     continue
                 number += 1
@@ -179,7 +179,7 @@ def _partitions(source: PromptSource, files: list[Path]) -> list[dict[str, Any]]
     """The columns that each Parquet file's directories hold, as in `country=de/`."""
     own, found = PurePath(source.path).parts, list[dict[str, Any]]()
     for path in files:
-        is_read = source.reader_version > 3 and path.suffix == ".parquet" and path.name not in own
+        is_read = path.suffix == ".parquet" and path.name not in own
         names = takewhile(
             lambda name: "=" in name and name not in own, path.parent.parts[::-1] if is_read else ()
         )

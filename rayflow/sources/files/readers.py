@@ -46,7 +46,7 @@ _JSON = re.compile(r"[\ufeff\s]*(\{|\[\s*([\[{]|\Z))")
 
 
 def values_of(
-    path: Path, part: str | None = None, encoding: str | None = None, as_shown: bool = True
+    path: Path, part: str | None = None, encoding: str | None = None
 ) -> Iterator[tuple[PurePath, Any]]:
     """Every row of a file, and the file that it stands in: of an archive, the one inside.
 
@@ -54,7 +54,6 @@ def values_of(
         path: the file.
         part: which sheet, list or split of it; None where it has one.
         encoding: of its text; None finds out.
-        as_shown: see `sheet_rows`.
 
     Raises:
         DataError: the file is of no form that is read, has several parts, or is past one of the `limits`.
@@ -64,14 +63,14 @@ def values_of(
         check_start(path)
         if (form := _form(path)) != "archive":
             with opened(path) as file:
-                rows = _rows(path, file, form, part, encoding, bool(codec_of(path)), as_shown)
+                rows = _rows(path, file, form, part, encoding, bool(codec_of(path)))
                 yield from ((path, value) for value in _checked(rows))
             return
         with members(path) as found:
             for name in _data_in(path, found, part):
                 where = path / name
                 with found[name]() as file:
-                    rows = _rows(where, file, form_of(name), None, encoding, True, as_shown)
+                    rows = _rows(where, file, form_of(name), None, encoding, True)
                     for value in _checked(rows):
                         yield where, value
     except limits.LimitError as error:
@@ -143,7 +142,7 @@ def _data_in(path: Path, names: Iterable[str], part: str | None) -> list[str]:
 
 
 def _rows(
-    path: Path, file: Any, form: str, part: str | None, encoding: str | None, is_stream: bool, as_shown: bool
+    path: Path, file: Any, form: str, part: str | None, encoding: str | None, is_stream: bool
 ) -> Iterator[Any]:
     """Rows of an open file of bytes; a stream is compressed, or a member of an archive."""
     if form in ("Parquet", "Arrow"):
@@ -151,7 +150,7 @@ def _rows(
             rows = _parquet(name) if form == "Parquet" else _arrow(pa.memory_map(name))
             yield from with_splits(path, part, rows)
     elif form == "spreadsheet":
-        yield from sheet_rows(path, file, part, as_shown)
+        yield from sheet_rows(path, file, part)
     elif not form:
         known = ", ".join((*FORMS, *PACKED))
         raise DataError(f"Data file '{path}' is not in a supported format: {known}.")

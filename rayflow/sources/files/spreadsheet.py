@@ -26,14 +26,13 @@ _UNCOMPUTED = re.compile(
 )
 
 
-def sheet_rows(path: Path, file: IO[bytes], part: str | None, as_shown: bool) -> Iterator[Any]:
+def sheet_rows(path: Path, file: IO[bytes], part: str | None) -> Iterator[Any]:
     """The rows of one sheet, under the names in its first row.
 
     Args:
         path: for messages.
         file: the workbook.
         part: the sheet's name; None if only one has data.
-        as_shown: False gives the stored values, as jobs with a `reader_version` below 5 have read them.
 
     Raises:
         DataError: several sheets have data and none is named, or a formula has no stored result.
@@ -51,9 +50,9 @@ def sheet_rows(path: Path, file: IO[bytes], part: str | None, as_shown: bool) ->
         book = CalamineWorkbook.from_filelike(held)
         sheets = {name: book.get_sheet_by_name(name).to_python() for name in book.sheet_names}
         hidden = {each.name for each in book.sheets_metadata if each.visible != SheetVisibleEnum.Visible}
-        if (name := _sheet_with_data(path, sheets, part, hidden if as_shown else set())) is None:
+        if (name := _sheet_with_data(path, sheets, part, hidden)) is None:
             return
-        rows = _shown_cells(path, held, book.get_sheet_by_name(name)) if as_shown else sheets[name]
+        rows = _shown_cells(path, held, book.get_sheet_by_name(name))
         yield from named_rows(([_plain(cell) for cell in row] for row in rows), max(map(len, rows)))
     except (CalamineError, ElementTree.ParseError, csv.Error) as error:
         raise DataError(f"'{path}' cannot be read as a spreadsheet: {error}.") from None

@@ -20,7 +20,7 @@ from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pairing.right_wrong import RightWrong
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.rounds.history import say_result
+from rayflow.pipeline.result import say_source
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.beta import reward_batches, stacked, task_names, usual_size
 from rayflow.report.page import title_of
@@ -62,7 +62,7 @@ def diagnose(
         ConfigError, DataError: a setting or the rewards leave nothing to choose.
     """
     plan = open_plan(folder)
-    say_result(folder, console)
+    say_source(folder, console)
     with console.status("Reading the scores"):
         tasks = diagnose_tasks(plan, betas, num_accepted, kl_budget)
     about, first = subject(plan, str(folder)), tasks[0]

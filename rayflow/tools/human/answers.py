@@ -73,7 +73,7 @@ def import_human(folder: Place, files: Sequence[Place]) -> tuple[HumanResult, Pl
     """
     if not (folder / KEY).exists():
         raise ArtifactError(f"{folder} has no {KEY}. Give the directory that `rayflow human export` wrote.")
-    key = FORMAT.upgraded(read_json(folder / KEY), folder / KEY)
+    key = FORMAT.checked(read_json(folder / KEY), folder / KEY)
     known = (
         p for p in folder.glob("answers*") if p.suffix in (".json", ".jsonl", ".parquet") or is_table(p.name)
     )

@@ -43,7 +43,7 @@ class Feedback:
 def write_feedback(folder: Place, key: dict[str, Any], ratings: Sequence[Rating]) -> Feedback:
     """Write the pairs, and tell each rated run what the raters think of its model."""
     if any("row" not in task for task in key["tasks"].values()):
-        return Feedback(0, None, ["This export is from an earlier version, and has no texts for pairs."], [])
+        return Feedback(0, None, ["This export has no texts for pairs."], [])
     by_task = defaultdict(list)
     for rating in ratings:
         by_task[rating.task].append(_ranks(rating))

@@ -16,7 +16,6 @@ from rayflow.config.job_kinds import kind_of
 from rayflow.config.reward import RewardConfig
 from rayflow.core.options import KindOptions
 from rayflow.errors import ArtifactError, ConfigError
-from rayflow.evaluation.verdict import Outcome
 from rayflow.models.resolve import (
     ADAPTER,
     CHECKSUMS,
@@ -29,12 +28,12 @@ from rayflow.models.resolve import (
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_any, open_plan, served_run
 from rayflow.pipeline.prompt_format import FILE as PROMPT_FORMAT
-from rayflow.pipeline.rated_models import raters_objection
-from rayflow.pipeline.rounds.history import result_note
+from rayflow.pipeline.result import harm_of, keeps_start, refuse_unearned, result_note
 from rayflow.pipeline.rounds.weights import stored_model
-from rayflow.pipeline.run_dir import first_round_config, harm_of, run_name, stored_choice, stored_config
+from rayflow.pipeline.run_dir import first_round_config, run_name, stored_config
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import pair_schema, trl_rows
+from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.refresh.commands import chosen_version
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.model.serving import required_pointer
@@ -46,6 +45,7 @@ from rayflow.report.markdown import escape_markdown
 from rayflow.report.page import data_name, model_name, title_of
 from rayflow.sources.files.hub import is_on_hub
 from rayflow.sources.layouts.fields import SCORES
+from rayflow.storage import overlay
 from rayflow.storage.artifact import remedy
 from rayflow.storage.bounded_yaml import BoundedLoader
 from rayflow.storage.files import read_json, sha256_of, write_json
@@ -104,27 +104,31 @@ def contents_of(folder: Place, wishes: Wishes, scratch: Path) -> Contents:
     if RefreshFolder.is_one(folder) and wishes.model:
         refresh = RefreshFolder.open(folder)
         required_pointer(refresh)
-        return replace(contents_of(served_run(refresh.root), wishes, scratch), name=refresh.name)
+        return replace(_of_run(served_run(refresh.root), wishes, scratch), name=refresh.name)
     if RefreshFolder.is_one(folder):
         return _table(RefreshFolder.open(folder), wishes, scratch / "table")
     if wishes.version is not None:
         raise ConfigError(f"--version: {folder} is not a preference table; only tables have versions.")
-    notes = tuple(filter(None, [result_note(folder)]))
     if wishes.preferences:
+        notes = () if keeps_start(folder) else tuple(filter(None, [result_note(folder)]))
         return replace(_pairs(open_plan(folder), wishes, scratch), warnings=notes)
-    plan = open_any(folder)
+    if folder.name == "model" and (folder.parent.parent / "run.json").is_file():
+        return _of_run(folder.parent.parent, wishes, scratch)
+    refuse_unearned(folder)
+    return _of_run(folder, wishes, scratch)
+
+
+def _of_run(folder: Place, wishes: Wishes, scratch: Path) -> Contents:
+    plan, notes = open_any(folder), filter(None, [result_note(folder)])
     return replace(_model(plan, wishes, scratch), warnings=(*notes, *_verdict_warnings(plan.config.root)))
 
 
 def _verdict_warnings(run: Place) -> Iterator[str]:
+    verdict = read_verdict(run)
     if harm := harm_of(run):
-        yield f"The job found that {run.name} does harm. {harm}"
-    yield from filter(None, (raters_objection(str(model)) for model in run.glob("*-train/model")))
-    choice = stored_choice(run)
-    if choice.get("better") is False or choice.get("verdict") == Outcome.WORSE:
-        broken = (f"It breaks {name}: {text}." for name, text in choice["broken"].items())
-        reasons = " ".join([*choice["reasons"].values(), *broken])
-        yield f"The run did not find this model better. Its verdict: {choice['verdict']}. {reasons}"
+        yield f"This model is worse than its starting model. {harm}"
+    elif verdict is not None and verdict.better is False:
+        yield f"The run did not find this model better. Its verdict: {verdict.outcome}. {verdict.objections}"
 
 
 def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:
@@ -209,10 +213,8 @@ def _pairs(plan: Plan, wishes: Wishes, folder: Path) -> Contents:
 def _table(refresh: RefreshFolder, wishes: Wishes, folder: Path) -> Contents:
     record = refresh.record(chosen_version(refresh, wishes.version))
     export(PreferenceTable(refresh.table), record, folder, "trl")
-    # Earlier rayflows stored only the configuration of an attempt's run, and only for a while.
-    stored = (refresh.attempts / record.attempt / name for name in ("config.yaml", "run/config.yaml"))
-    path = next((each for each in stored if each.is_file()), None)
-    config = None if path is None else load_config(path, [], schema_of(path), stored=True)
+    path = refresh.attempts / record.attempt / "config.yaml"
+    config = load_config(path, [], schema_of(path), stored=True) if overlay.is_file(path) else None
     return _data_set(refresh.name, config if isinstance(config, RunConfig) else None, wishes, folder)
 
 

@@ -8,10 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 from rich.console import Console
 
-import rayflow
 from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import DataError
@@ -92,25 +90,3 @@ def test_the_template_is_tried_on_the_prompts(
     model = with_template(chat_model, tmp_path / "broken", "{{ raise_exception('Never') }}")
     with pytest.raises(DataError, match="reward model .*rejects these messages: Never"):
         output(settings, classifier(model))
-
-
-@pytest.mark.parametrize("nesting", ["alone", "ensemble", "by_task"])
-def test_an_earlier_run_keeps_its_format_and_says_so(settings: dict, pair_model: str, nesting: str) -> None:
-    def nested(reward: dict[str, Any]) -> dict[str, Any]:
-        return {
-            "alone": reward,
-            "ensemble": {"kind": "ensemble", "members": [{"reward": reward}]},
-            "by_task": {"kind": "by_task", "tasks": {"default": reward}},
-        }[nesting]
-
-    output(settings, nested(classifier(pair_model, input_format="legacy")), dry_run=False)
-    root = Path(settings["runs_dir"], settings["name"])
-    stored = yaml.safe_load((root / "config.yaml").read_text()) | {"reward": nested(classifier(pair_model))}
-    (root / "config.yaml").write_text(yaml.safe_dump(stored))
-    (manifest,) = root.glob("*-score/manifest.json")
-    before = manifest.read_bytes()
-    assert b"input_format" not in before
-    printed = output(settings, nested(classifier(pair_model)), dry_run=False)
-    assert "scores as in earlier versions of rayflow (input_format: legacy)" in printed
-    assert manifest.read_bytes() == before
-    assert "input_format: legacy" in rayflow.open(root).report.read_text()

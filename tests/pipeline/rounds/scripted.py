@@ -4,6 +4,7 @@ import json
 import random
 import re
 from pathlib import Path
+from pkgutil import resolve_name
 
 import numpy as np
 
@@ -39,6 +40,37 @@ class Scripted(FakeEngine):
         return Generation(tuple(texts), ids, np.zeros(len(texts), np.float32), ("stop",) * len(texts))
 
 
+class Written(Scripted):
+    """`script(number of the ticket, number of the model, rng)` gives the end of each response, or None for no text."""
+
+    class Config(FakeEngine.Config):
+        script: str
+
+    def setup(self, model):
+        FakeEngine.setup(self, model)
+        found = re.findall(r"(?:round|version)-(\d+)/", model)
+        self._number = int(found[-1]) if found else int("-train/" in model)
+
+    async def generate(self, prompt_token_ids, sampling, seed):
+        ticket = int(re.search(r"\d+", self.tokenizer.decode(prompt_token_ids))[0])
+        rng, script = random.Random(f"{seed} {ticket}"), resolve_name(self.options.script)
+        ends = [script(ticket, self._number, rng) for _ in range(sampling.num_candidates)]
+        texts = tuple(" ".join(["ticket", *rng.sample(WORDS, 6), end]) if end else "" for end in ends)
+        ids = tuple(np.array(self.tokenizer.encode(text or " "), np.int32) for text in texts)
+        return Generation(texts, ids, np.zeros(len(texts), np.float32), ("stop",) * len(texts))
+
+
+def written_job(folder, model, script):
+    """`scripted_job` with the engine `Written`."""
+    settings = scripted_job(folder, model)
+    engine = {"kind": f"{__name__}:Written", "script": f"{script.__module__}:{script.__name__}"}
+    return settings | {"sample": settings["sample"] | {"engine": engine}}
+
+
+def by_chance(chance, rng):
+    return "good" if rng.random() < chance else "poor"
+
+
 def is_good(prompt, response):
     return float(response.endswith("good"))
 
@@ -62,7 +94,7 @@ class Ranker(Pairwise):
 
 
 def reward(function):
-    return {"kind": "rule", "function": f"{__name__}:{function.__name__}", "in_process": True}
+    return {"kind": "rule", "function": f"{function.__module__}:{function.__name__}", "in_process": True}
 
 
 def write_tickets(path, numbers):

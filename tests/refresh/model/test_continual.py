@@ -64,17 +64,6 @@ def test_a_stored_table_goes_on_without_accumulating(loop):  # noqa: F811
     assert starts(loop) == [(1, 1), (1, 1)]
 
 
-@pytest.mark.parametrize(("win_rate", "status"), [(0.52, "held_back"), (0.8, "promoted")])
-def test_a_served_model_that_loses_to_model_0_is_a_problem(loop, win_rate, status):  # noqa: F811
-    lost = {"win_rate": 0.2, "low": 0.1, "high": 0.3, "is_worse": True}
-    loop.win_rate, loop.original = win_rate, {"baseline": lost, "policy": lost}
-    entry = night(loop, 1)
-    assert (entry.status, entry.event, entry.health) == (status, status, "problem")
-    assert "is worse than model 0" in message(entry) and "Something is wrong" in message(entry)
-    rollback_model(loop.root.root, 0)  # as the warning advises
-    assert loop.version == 0
-
-
 def test_users_can_train_on_everything_or_on_the_last_days(loop):  # noqa: F811
     night(loop, 1, "refresh.continual.rows=all")
     assert loop.plans[-1].rows.ids is None and loop.plans[-1].config.train.stay_close == 1

@@ -24,33 +24,38 @@ from rayflow.config import load_config
 from rayflow.config.refresh import GateOptions, PromoteOptions, RefreshConfig, RetentionOptions
 from rayflow.core.rows import Responses
 from rayflow.errors import ArtifactError, ConfigError, DataError
+from rayflow.evaluation.drift import Drift
 from rayflow.evaluation.limits import guard_rates
 from rayflow.evaluation.verdict import model_verdict
+from rayflow.pipeline.verdict.decision import BenchmarkChange
+from rayflow.pipeline.verdict.record import Opinion, StoredVerdict, write_verdict
 from rayflow.refresh import history, night
 from rayflow.refresh.model.deploy import DeployError
 from rayflow.refresh.model.gate import failed_bars, judge_model, standing_objections
 from rayflow.refresh.model.serving import model_in_service, read_pointer
-from rayflow.refresh.model.training import Training, train_config
+from rayflow.refresh.model.training import Training
 from rayflow.refresh.operations import deploy_model, promote_model, rollback_model, rollback_table
 from rayflow.rewards.base import RewardNeeds
 from rayflow.rewards.guards import Guards
 from rayflow.storage.files import write_json
 from rayflow.storage.paths import Place
-from tests.evaluation.test_verdict import as_choice, comparison
+from tests.evaluation.test_verdict import comparison, stored
 from tests.readme import GUIDES, ROOT, block
 from tests.refresh.conftest import DAYS
 from tests.refresh.test_recovery import KIND_WORDS, Daily
 
 
-def evaluation(win_rate: float, width: float = 0.1, **more: Any) -> dict[str, Any]:
-    ends = {"low": win_rate - width, "high": win_rate + width, "excludes_half": abs(win_rate - 0.5) > width}
-    rest = {"confidence": 0.95, "num_prompts": 50, "length_change": 0.0, "baseline": "SFT model"}
-    return {"win_rate": win_rate, **ends, **rest, **more}
+def opinion(win_rate: float, **more: Any) -> Opinion:
+    figures = {"tie_rate": 0.0, "num_prompts": 50, "confidence": 0.95, "num_resamples": 500}
+    figures |= {"policy_reward": 1.0, "baseline_reward": 1.0, "policy_tokens": 2.0, "baseline_tokens": 2.0}
+    return Opinion(win_rate=win_rate, low=win_rate - 0.1, high=win_rate + 0.1, **figures | more)
 
 
-def choice(win_rate: float, broken: dict | None = None, fallen: tuple = ()) -> dict[str, Any]:
+def verdict(win_rate: float, broken: dict | None = None, fallen: tuple = (), **more: Any) -> StoredVerdict:
     wins = [float(i < round(100 * win_rate)) for i in range(100)]
-    return as_choice(model_verdict([comparison(wins, [0.5] * 100)], broken or {}, fallen))
+    falls = [f"Benchmark {name} fell." for name in fallen]
+    decided = model_verdict([comparison(wins, [0.5] * 100)], broken or {}, falls)
+    return stored(decided, stamp="scripted", **{"training": opinion(win_rate)} | more)
 
 
 def write_model(directory: Place, name: str, base: str | None = None) -> None:
@@ -96,14 +101,13 @@ class Loop(Daily):
                 loop.meanwhile()
                 loop.plans.append(self.plan)
                 rate = getattr(self.config.train.choose, "first_rate", None) or 1e-5
-                summary = {"evaluation": evaluation(loop.win_rate), "start": self.config.model}
-                summary["choice"] = choice(loop.win_rate, loop.broken) | {
-                    "learning_rate": rate,
-                    "candidates": [],
-                    "original": loop.original,
-                }
-                summary["drift"] = {"kl": loop.drift}
-                write_json(self.config.root / "summary.json", summary)
+                lengths = dict.fromkeys(
+                    ("start_tokens", "policy_tokens", "start_repetition", "policy_repetition"), 0
+                )
+                drift = Drift(kl=loop.drift, low=0, high=1, num_prompts=16, **lengths)
+                more = {"learning_rate": rate, "original": loop.original, "drift": drift}
+                write_verdict(self.config.root, verdict(loop.win_rate, loop.broken, **more))
+                write_json(self.config.root / "summary.json", {"start": self.config.model})
 
         monkeypatch.setattr(night, "Training", Scripted)
 
@@ -131,11 +135,6 @@ def loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Loop:
     )
     made.asked()
     return made
-
-
-def benchmark(before: float, after: float) -> dict[str, Any]:
-    sides = {"baseline": {"accuracy": before}, "policy": {"accuracy": after}}
-    return {"gsm8k": sides | {"difference": {"mean": after - before}}}
 
 
 DRIFT, SHRUNK = {"max_drift": "a drift of 3"}, {"min_length_ratio": "responses shrank"}
@@ -169,8 +168,9 @@ def test_the_users_bars_replace_the_verdicts(settings, win_rate, damage, reason)
     options = PromoteOptions.model_validate(
         PromoteOptions(**settings).model_dump()
     )  # as a submitted job has them
-    found = list(standing_objections(choice(win_rate, **damage), options, "evaluate.limits"))
-    found += failed_bars(options, evaluation(win_rate, length_change=0.5), benchmark(0.5, 0.45))
+    gsm8k = BenchmarkChange(name="gsm8k", baseline=0.5, policy=0.45, low=-0.1, high=0.0)
+    judged = verdict(win_rate, **damage, training=opinion(win_rate, policy_tokens=3.0), benchmarks=(gsm8k,))
+    found = [*standing_objections(judged, options, "evaluate.limits"), *failed_bars(options, judged)]
     assert [reason in each for each in found] == [True] * (reason is not None)
 
 
@@ -226,7 +226,7 @@ def test_held_out_prompts_stay_out_of_the_table(loop: Loop) -> None:
 def test_a_model_that_was_not_compared_is_held_back_under_any_bar(tmp_path, monkeypatch) -> None:
     run = Loop(tmp_path, monkeypatch).config()
     run.root.mkdir(parents=True)
-    write_json(run.root / "summary.json", {"evaluation": None, "choice": as_choice(model_verdict([], {}))})
+    write_verdict(run.root, stored(model_verdict([], {}), stamp="scripted"))
     result = judge_model(run, 1, "model", PromoteOptions(min_win_rate=0))
     assert result.status == "held_back" and "not compared" in result.reasons[0]
 
@@ -430,14 +430,6 @@ def test_mistakes_are_refused_by_the_dry_run(
     with pytest.raises(ConfigError, match=told):
         loop.night(0, range(4), setting, dry_run=True)
     assert not loop.root.root.exists()
-
-
-def test_a_training_that_an_earlier_release_began_keeps_its_fingerprint(loop: Loop) -> None:
-    run = train_config(loop.config(), loop.root, 9)
-    assert run.prompts.train.chat is False
-    run.root.mkdir()
-    (run.root / "config.yaml").write_text("prompts: {train: {path: groups}}")
-    assert train_config(loop.config(), loop.root, 9).prompts.train.chat is None
 
 
 def test_the_guide_has_a_valid_configuration_and_every_setting(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 import pytest
 
 import rayflow
-from rayflow.config.refresh import RefreshConfig
 from rayflow.pipeline.rounds.history import read_history
 from rayflow.refresh.deletion import RowFilter
 from rayflow.refresh.operations import delete_rows
@@ -43,9 +42,10 @@ def test_a_night_promotes_its_best_round_and_the_next_night_continues_it(tmp_pat
     assert not list(job.glob("round-*/*-sample")) and list(job.glob("round-2/*-train/model/*.safetensors"))
 
 
+@pytest.mark.long
 def test_the_gates_prompts_cannot_choose_the_round(tmp_path, tiny_model):
     settings = night_settings(tmp_path, tiny_model) | {"rounds": {"num": 3}}
-    RefreshConfig.model_validate(settings)
     del settings["prompts"]["validation"]
-    with pytest.raises(ValueError, match=r"set prompts\.validation, or rounds\.num: auto"):
-        RefreshConfig.model_validate(settings)
+    write_tickets(tmp_path / "2026-11-20.jsonl", range(30))
+    assert rayflow.refresh(settings, date="2026-11-20", quiet=True).status == "promoted"
+    assert read_history(tmp_path / "runs/job/trained/version-1").validation.num_prompts == 6

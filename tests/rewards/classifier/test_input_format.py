@@ -11,7 +11,6 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
-from rayflow.core.options import STORED
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, ModelError, RewardError
 from rayflow.rewards.classifier.reward import ClassifierReward
@@ -171,18 +170,6 @@ def test_last_non_padding_is_what_transformers_reads(chat_model: str) -> None:
     found = reward(chat_model, pooling="last_non_padding").score(CHAT, ANSWERS)
     assert found == pytest.approx(expected, abs=1e-4)
     assert np.abs(reward(chat_model).score(CHAT, ANSWERS) - expected).max() > 0.05
-
-
-def test_stored_settings_keep_their_scores_and_their_fingerprint(pair_model: str, chat_model: str) -> None:
-    stored = ClassifierReward.Config.model_validate({"model": "m"}, context=STORED)
-    assert stored.input_format == "legacy" and "input_format" not in stored.identity()
-    assert stored.identity() != ClassifierReward.Config(model="m").identity()
-    expected = in_transformers(pair_model, [f"user: {QUESTION}\nassistant: {a}" for a in ANSWERS])[:, 0]
-    assert reward(pair_model, input_format="legacy").score(CHAT, ANSWERS) == pytest.approx(expected, abs=1e-4)
-    expected = [logit_at_last_token(chat_model, PLAIN.text + answer) for answer in ANSWERS]
-    assert reward(chat_model, input_format="legacy").score(PLAIN, ANSWERS) == pytest.approx(
-        expected, abs=1e-4
-    )
 
 
 @pytest.mark.parametrize(

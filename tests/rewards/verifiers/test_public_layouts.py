@@ -403,17 +403,6 @@ def test_a_reasoning_trace_is_no_part_of_the_answer():
     assert rewards("constraints", row, "Well, the template opened it.</think>None here") == [1]
 
 
-def test_a_stored_run_keeps_the_thresholds_that_were_its_defaults():
-    from rayflow.core.compatibility import former_defaults
-    from rayflow.rewards.guards import Guards
-    from rayflow.rewards.verifiers.exact import ExactVerifier
-
-    config = ExactVerifier.Config.model_validate({"guards": {"max_copied": None}})
-    stored = config.model_dump(mode="json") | {"guards": Guards(max_copied=None).model_dump(mode="json")}
-    kept = {"guards.min_words": 10, "guards.max_repetition": 0.3, "guards.min_topic_words": 1}
-    assert former_defaults(config, stored) == kept
-
-
 def test_an_echoed_question_does_not_choose_its_last_option():
     question = "Which is prime?\nA. 4\nB. 7"
     assert rewards("choice", {"question": question, "answer": "B"}, question, f"{question}\n\nB. 7") == [0, 1]

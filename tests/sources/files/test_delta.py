@@ -47,7 +47,6 @@ def test_rows_come_in_the_order_of_writing(configuration, tmp_path):
     append(tmp_path / "t", "mb", None)
     assert prompts(tmp_path / "t") == "zaxmb" and prompts(tmp_path / f"t/day={DAY}") == "zax"
     assert prompts(tmp_path / "t/day=__HIVE_DEFAULT_PARTITION__") == "mb"
-    assert prompts(tmp_path / "t", reader_version=4) == ("abmxz" if configuration else "zaxmb")
     assert has_prompts(PromptSource(path=str(tmp_path / f"t/day={DAY}")))
     assert not has_prompts(PromptSource(path=str(tmp_path / "t/day=2026-11-21")))
 
@@ -55,7 +54,7 @@ def test_rows_come_in_the_order_of_writing(configuration, tmp_path):
 def test_rows_of_a_deletion_vector_are_gone(tmp_path):
     append(tmp_path / "t", "zaxmb", configuration=VECTORS)
     delete_with_a_vector(tmp_path / "t", (0, 2))
-    assert prompts(tmp_path / "t") == "amb" and prompts(tmp_path / "t", reader_version=4) == "abm"
+    assert prompts(tmp_path / "t") == "amb"
 
 
 @pytest.mark.parametrize("name", ["events.parquet", "env=prod", "env=prod/events"])

@@ -72,11 +72,6 @@ def test_an_error_is_no_answer(workbook):
     assert isinstance(failed, Failure) and "#N/A" in failed.detail
 
 
-def test_a_stored_job_keeps_its_reading(workbook):
-    rows = read_rows(PromptSource(path=workbook, split="Sheet1", reader_version=4))
-    assert [(row.values["Product"], row.values["Zip"]) for row in rows] == [("Printer", 123), (None, 45678)]
-
-
 def test_an_output_shows_the_same(workbook, tmp_path):
     def shown(path):
         return [{k: str(v) for k, v in row.values.items()} for row in read_rows(PromptSource(path=str(path)))]

@@ -10,8 +10,8 @@ import rayflow
 from rayflow.cli.app import app
 from rayflow.core.rows import Example
 from rayflow.errors import ConfigError, DataError
-from rayflow.pipeline.run_dir import is_worse
-from rayflow.refresh.operations import promote_model, rollback_model
+from rayflow.pipeline.result import harm_of
+from rayflow.refresh.operations import promote_model
 from rayflow.sources.options import PromptSource
 from rayflow.sources.preferences import is_evaluation_prompt
 from rayflow.sources.read import read
@@ -88,12 +88,12 @@ def test_an_annotation_tools_export_of_the_tasks_is_imported(job, tmp_path):
 
 def test_a_model_that_the_raters_find_worse_is_marked_until_they_change_their_ratings(job, tmp_path):
     human("export", job, "--output", tmp_path)
-    assert "worse than its baseline" in rate(tmp_path, "poor") and is_worse(job / "round-2")
+    assert "worse than its baseline" in rate(tmp_path, "poor") and harm_of(job / "round-2")
     assert all(is_evaluation_prompt(row) for row in pairs_in(tmp_path)[0])
-    assert "Warning" not in rate(tmp_path, "good") and not is_worse(job / "round-2")
+    assert "Warning" not in rate(tmp_path, "good") and not harm_of(job / "round-2")
 
 
-def test_a_table_alerts_of_such_a_model_and_does_not_deploy_it_again(tmp_path, tiny_model):
+def test_a_table_rolls_such_a_model_back_and_does_not_deploy_it_again(tmp_path, tiny_model):
     settings = scripted_job(tmp_path, tiny_model, 0.1, 0.95) | {"refresh": {"promote": {}}}
     settings["rounds"] = {"num": 2}
     assert rayflow.refresh(settings, date="2026-11-20", quiet=True).model_version_in_service == 1
@@ -105,7 +105,7 @@ def test_a_table_alerts_of_such_a_model_and_does_not_deploy_it_again(tmp_path, t
 
     night = rayflow.refresh(settings, date="2026-11-21", quiet=True)
     assert night.health == "problem" and "raters find" in " ".join(night.warnings)
-    rollback_model(table)
+    assert night.model_version_in_service == 0
     with pytest.raises(ConfigError, match="To overrule the raters, delete") as refusal:
         promote_model(table, 1)
     (tmp_path / str(refusal.value).split()[-1].removesuffix(".")).unlink()

@@ -1,0 +1,9 @@
+"""The only code that knows earlier releases. Everything else sees directories and settings in today's form.
+
+door.py           `migrate(directory)`, which every reader calls first, and the steps of each kind of directory
+directory.py      what a step reads and writes, and how all changes are stored at once
+runs.py, rounds.py, tables.py, verdicts.py, schedules.py, generations.py    the steps
+corrections.py    defaults that were wrong, and how finished work stays valid without them
+settings.py       the settings that a release lacked, its defaults and its spellings
+defaults.py       what a job keeps of them when its YAML file resumes it
+"""

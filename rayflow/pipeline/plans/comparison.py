@@ -1,0 +1,87 @@
+"""The stages that compare two models under one reward. Every plan builds its comparisons here."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from rayflow.config import RunConfig
+from rayflow.config.evaluate import EvaluateConfig
+from rayflow.core.options import KindOptions, build
+from rayflow.pipeline.stages.base import Stage, Step
+from rayflow.pipeline.stages.evaluate import CompareStage, EvaluateStage
+from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.rewards.base import reward_needs
+
+
+@dataclass(frozen=True)
+class Side:
+    """One model's responses to held-out prompts, and their scores under one reward.
+
+    Attributes:
+        answer: the stage of the responses. Its first input has the prompts.
+        scoring: the stage of their scores. A pairwise reward has none.
+    """
+
+    answer: Stage
+    scoring: Step
+
+    @property
+    def step(self) -> Step:
+        """Both, as one stream."""
+        return self.answer, *self.scoring
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """Of the prompts, the responses and the scores."""
+        return self.answer.inputs[0], *(stage.name for stage in self.step)
+
+
+def scored_side(config: RunConfig | EvaluateConfig, reward: KindOptions, answer: Stage, name: str) -> Side:
+    """`name` is for the stage of the scores."""
+    if reward_needs(build("reward", reward)).pairwise:
+        return Side(answer, ())
+    score = ScoreStage(
+        name=name,
+        inputs=(answer.inputs[0], answer.name),
+        reward_options=reward,
+        pool=config.compute.score,
+        compared=True,
+        tokenizer_model=config.model,
+    )
+    return Side(answer, (score,))
+
+
+def comparison_stages(
+    config: RunConfig | EvaluateConfig,
+    reward: KindOptions,
+    baseline: Side,
+    policy: Side,
+    name: str,
+    compare_name: str,
+) -> tuple[Step, EvaluateStage]:
+    """The stage `compare_name`, if the reward is pairwise, and the stage `name` with each prompt's result."""
+    comparing: Step = ()
+    if not policy.scoring:
+        inputs = (*baseline.names, policy.answer.name)
+        comparing = (
+            CompareStage(name=compare_name, inputs=inputs, reward_options=reward, pool=config.compute.label),
+        )
+    return comparing, EvaluateStage(
+        name=name,
+        policy=policy.names,
+        baseline=baseline.names,
+        options=config.evaluate if isinstance(config, RunConfig) else config.interval,
+        seed=config.seed,
+        reward=reward,
+        compared=compare_name if comparing else None,
+        is_baseline_sampled=isinstance(baseline.answer, SampleStage),
+    )
+
+
+def comparison_steps(
+    config: RunConfig, reward: KindOptions, baseline: Side, policy: Side, name: str, compare_name: str
+) -> list[Step]:
+    """The same as steps of a plan."""
+    comparing, result = comparison_stages(config, reward, baseline, policy, name, compare_name)
+    return [*filter(None, [comparing]), (result,)]

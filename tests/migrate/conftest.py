@@ -1,0 +1,1 @@
+from tests.stored.conftest import user  # noqa: F401
