@@ -53,6 +53,15 @@ def correct_settings(run: Directory) -> None:
 
     restamp(run, correct)
     correct_study_results(run)
+    _count_trained_prompts(run)
+
+
+def _count_trained_prompts(run: Directory) -> None:
+    """Before a training could skip prompts, it counted only those that it was given."""
+    for path in run.glob("*-train/manifest.json"):
+        manifest = run.json(path)
+        if "num_groups" in (extra := manifest.get("extra", {})):
+            run.write_json(path, manifest | {"extra": {"num_trained": extra["num_groups"]} | extra})
 
 
 def _restart_unfinished_reading(run: Directory) -> None:

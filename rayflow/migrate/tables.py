@@ -20,6 +20,15 @@ def correct_settings(table: Directory) -> None:
         for name in table.glob("attempts/*/run/config.yaml"):
             table.write_settings(table.settings(name) | {"refresh": {}}, name.replace("/run/", "/"))
     map_recipes(table)
+    _complete_plans(table)
+
+
+def _complete_plans(table: Directory) -> None:
+    """An attempt's plan names its days and their files' stamps. Early ones had one day, and later ones only sizes."""
+    for path in table.glob("attempts/*/plan.json"):
+        if plan := table.json(path):
+            sizes = {day: {"size": size} for day, size in plan.get("sizes", {}).items() if size is not None}
+            table.write_json(path, {"days": [path.split("/")[1][:10]], "stamps": sizes} | plan)
 
 
 def map_recipes(table: Directory) -> None:

@@ -62,7 +62,7 @@ CREATE TABLE claims (schedule TEXT, scheduled REAL, PRIMARY KEY (schedule, sched
 
 
 class Ledger:
-    """An open ledger. Several processes may hold one; every change is a transaction.
+    """An open ledger. Several processes may hold one; every change is a transaction. A read-only one can be listed.
 
     Args:
         folder: made if it is missing, for this user only.
@@ -74,20 +74,34 @@ class Ledger:
     def __init__(self, folder: Path) -> None:
         self.folder = folder.expanduser().absolute()
         self.path = self.folder / "ledger.sqlite"
+        self._is_read_only = self.path.exists() and not os.access(self.path, os.W_OK)
         try:
-            for part in (self.folder, self.folder / "locks", self.folder / "logs"):
-                part.mkdir(parents=True, exist_ok=True, mode=0o700)
-            self._db = sqlite3.connect(self.path, timeout=_BUSY_TIMEOUT_S, isolation_level=None)
+            self._db = self._copy_in_memory() if self._is_read_only else self._connect()
             self._db.row_factory = sqlite3.Row
-            self._db.execute("PRAGMA synchronous = FULL")
-            self.path.chmod(0o600)
-            with self.transaction():
+            with self._transaction():
                 self._prepare()
         except (sqlite3.Error, OSError) as error:
-            raise ArtifactError(
-                f"The schedule database {self.path} cannot be used ({error}). Its directory must be writable "
-                "and on a local disk. Choose another directory with --state."
-            ) from error
+            raise self._unusable(str(error)) from error
+
+    def _connect(self) -> sqlite3.Connection:
+        for part in (self.folder, self.folder / "locks", self.folder / "logs"):
+            part.mkdir(parents=True, exist_ok=True, mode=0o700)
+        database = sqlite3.connect(self.path, timeout=_BUSY_TIMEOUT_S, isolation_level=None)
+        database.execute("PRAGMA synchronous = FULL")
+        self.path.chmod(0o600)
+        return database
+
+    def _copy_in_memory(self) -> sqlite3.Connection:
+        copy = sqlite3.connect(":memory:", isolation_level=None)
+        with contextlib.closing(sqlite3.connect(f"{self.path.as_uri()}?mode=ro", uri=True)) as stored:
+            stored.backup(copy)
+        return copy
+
+    def _unusable(self, cause: str) -> ArtifactError:
+        return ArtifactError(
+            f"The schedule database {self.path} cannot be used ({cause}). Its directory must be writable "
+            "and on a local disk. Choose another directory with --state."
+        )
 
     def close(self) -> None:
         """Close the file."""
@@ -99,9 +113,14 @@ class Ledger:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    @contextlib.contextmanager
-    def transaction(self) -> Iterator[None]:
+    def transaction(self) -> contextlib.AbstractContextManager[None]:
         """All changes of the block, or none. No other process writes meanwhile."""
+        if self._is_read_only:
+            raise self._unusable("it is read-only")
+        return self._transaction()
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[None]:
         self._db.execute("BEGIN IMMEDIATE")
         try:
             yield
@@ -117,10 +136,7 @@ class Ledger:
 
     def is_running(self, name: str) -> bool:
         """Whether a command of the schedule is at work, whoever started it."""
-        lock = self.run_lock(name)
-        if lock:
-            lock.close()
-        return lock is None
+        return _is_held(self.folder / "locks" / name)
 
     def serving(self) -> Lock:
         """A server's sign of life, shared by all servers of this ledger."""
@@ -133,10 +149,7 @@ class Ledger:
 
     def is_served(self) -> bool:
         """Whether any server is up."""
-        lock = try_lock(self.folder / "locks" / ".serve")
-        if lock:
-            lock.close()
-        return lock is None
+        return _is_held(self.folder / "locks" / ".serve")
 
     # Schedules
 
@@ -461,6 +474,15 @@ class Lock:
         self.close()
 
 
+def _is_held(path: Path) -> bool:
+    if not path.exists():
+        return False
+    lock = try_lock(path)
+    if lock:
+        lock.close()
+    return lock is None
+
+
 def try_lock(path: Path, shared: bool = False, patience_s: float = 0.0) -> Lock | None:
     """Take a lock; None if another process has it.
 
@@ -473,7 +495,7 @@ def try_lock(path: Path, shared: bool = False, patience_s: float = 0.0) -> Lock 
         ArtifactError: the file cannot be opened, or its storage has no locks.
     """
     try:
-        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        fd = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
         raise ArtifactError(f"{path} cannot be opened ({error.strerror}).") from error
     until = time.monotonic() + patience_s

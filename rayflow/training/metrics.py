@@ -232,10 +232,10 @@ def trained_on(folder: Place, totals: Mapping[str, Any]) -> TrainedOn:
 
     Args:
         folder: the log's.
-        totals: what the training has said of itself at its end: `num_trained`, or `num_groups` of an older run.
+        totals: what the training has said of itself at its end: `num_trained`.
     """
     steps = logged_steps(folder)
-    groups = totals.get("num_trained", totals.get("num_groups"))
+    groups = totals.get("num_trained")
     epochs = steps[-1].get("epoch") if steps else None
     speeds = [row["tokens_per_second"] for row in steps if row.get("tokens_per_second") is not None]
     return TrainedOn(

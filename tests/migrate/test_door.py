@@ -132,6 +132,18 @@ def test_several_openers_migrate_once(user):
 
 
 @first_release
+def test_read_only_schedules_are_listed_and_stay_as_they_are(user, monkeypatch):
+    before = content(Path("schedules"))
+    monkeypatch.setattr(os, "access", lambda path, mode: mode != os.W_OK)
+    with read_only():
+        (nightly,) = json.loads(user.calls("schedule", "list", "--state", "schedules", "--json"))
+        assert nightly["name"] == "nightly"
+        assert "2026-11-01" in user.calls("schedule", "history", "nightly", "--state", "schedules", "--json")
+        assert "it is read-only" in user.calls("schedule", "pause", "nightly", "--state", "schedules", code=1)
+    assert content(Path("schedules")) == before
+
+
+@first_release
 def test_read_only_directories_are_migrated_in_memory(user):
     before = content(Path("runs"))
     with read_only():

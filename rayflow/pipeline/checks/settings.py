@@ -45,7 +45,7 @@ def unread_settings(config: RunConfig) -> list[str]:
         read = {"engine", "rewards"} if config.train.choose else set()
         read |= {"temperature"} if config.train.searches else set()
         read |= {"engine", "drift"} if config.train.stay_close or config.train.searches else set()
-        read |= {"drift"} if config.evaluate.drift is None else set()  # as every earlier run has it
+        read |= {"drift"} if config.evaluate.drift is None else set()  # null asks for nothing
         usual = EvaluationOptions()
         told += _of_evaluation(config.evaluate.model_copy(update={name: dict(usual)[name] for name in read}))
     loss = config.train.loss

@@ -519,7 +519,7 @@ class Attempt:
     @property
     def days(self) -> list[str]:
         """The days whose data it has read."""
-        return self._planned.get("days", [self.name[:10]])
+        return self._planned["days"]
 
     def day_ids(self) -> dict[str, list[str]]:
         """By day, the rows of its file; empty where retention has removed the list."""
@@ -532,10 +532,9 @@ class Attempt:
 
     def finish_days(self, folder: RefreshFolder, version: int) -> None:
         """The night's own day last: while it is not done, a second call finishes the others."""
-        plan, ids = self.plan or {}, self.day_ids()
-        sizes = {day: {"size": size} for day, size in plan.get("sizes", {}).items() if size is not None}
-        for day in self.days if plan else [self.name[:10]]:
-            folder.finish_day(day, version, plan.get("stamps", sizes).get(day, {}), ids.get(day))
+        plan, ids = self.plan or {"days": [self.name[:10]], "stamps": {}}, self.day_ids()
+        for day in plan["days"]:
+            folder.finish_day(day, version, plan["stamps"].get(day, {}), ids.get(day))
 
     def earlier_policies(self) -> dict[str, str]:
         """By prompt id, the model that sampled its reused responses, where that is not today's."""
