@@ -68,7 +68,7 @@ class Chooser:
         """Evaluate if it is time, else {}. Every worker calls it at every step.
 
         Returns:
-            How many validation prompts have a win share, and their mean unless they are too few.
+            How many validation prompts did not fail, and the win rate unless they are too few.
         """
         if step % (self._options.every_steps or total) and step != total:
             return {}
@@ -85,7 +85,6 @@ class Chooser:
         if not prompts:
             raise DataError("No validation prompt has a scored response. See the training logs.")
         enough = asked - prompts <= self._judge.max_failed_fraction * asked
-        # The baseline has a score for every prompt that is asked, so a failure is the checkpoint's own loss.
         self._rates[step] = float(wins / asked) if enough else -math.inf
         if self._backend.rank == 0:
             self._delete_beaten(step)

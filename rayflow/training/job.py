@@ -101,7 +101,7 @@ class Judge(Protocol):
     """Compares a model folder with the baseline; travels to every worker.
 
     Attributes:
-        max_failed_fraction: of the validation prompts, so many may have no win share at a checkpoint that is chosen.
+        max_failed_fraction: of the validation prompts, so many may fail at a checkpoint that is chosen.
         reward_bytes: of the reward's weights, which are loaded next to the model.
     """
 
@@ -109,4 +109,4 @@ class Judge(Protocol):
     reward_bytes: float
 
     def __call__(self, model_dir: Place, rank: int, world_size: int) -> tuple[float, int, int]:
-        """(sum of win shares, prompts that have one, all prompts) of this worker's part of the validation prompts."""
+        """(sum of win shares, prompts that did not fail, all compared prompts) of this worker's validation prompts."""

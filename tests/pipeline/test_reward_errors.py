@@ -145,19 +145,21 @@ def answers(number: int, **more: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("kind", ["Reward", "Ranker"])
-def test_a_rewards_error_leaves_its_prompt_out_of_what_checkpoints_are_compared_by(
+def test_a_rewards_error_counts_against_a_checkpoint(
     tmp_path: Path, tiny_model: str, capsys: pytest.CaptureFixture[str], kind: str
 ) -> None:
     view = Answers if kind == "Ranker" else Answered
-    more = {"token_ids": (np.array([1], np.int32),) * 2} | (
-        {"rewards": np.zeros(2)} if view is Answered else {}
-    )
-    pq.write_table(to_table([view(**answers(i, **more)) for i in (2, 3, 4)], view), tmp_path / "rows.parquet")
+    rows = [Answers(**answers(i, token_ids=(np.array([1], np.int32),) * 2)) for i in (2, 3, 4)]
+    if view is Answered:
+        rows = [Answered(**vars(row), rewards=np.full(2, float(row.prompt_id == "3"))) for row in rows]
+    pq.write_table(to_table(rows, view), tmp_path / "rows.parquet")
     sampling = SamplingOptions(num_candidates=1, max_tokens=4)
     engine, reward = FakeEngine.Config(), resolve("reward", f"{HERE}:{kind}").Config()
     judge = ProxyJudge(tmp_path / "rows.parquet", engine, sampling, reward, seed=1, max_failed_fraction=0.5)
-    assert judge(Path(tiny_model), 0, 1) == (1.0, 2, 3)  # two of three, each of them even
-    assert capsys.readouterr().out == "Validation prompt 3 does not count: KeyError: 'number 3'\n"
+    assert judge(Path(tiny_model), 0, 1) == (1.0, 2, 3)  # two ties and a loss
+    assert (
+        capsys.readouterr().out == "Validation prompt 3 counts as the lowest reward: KeyError: 'number 3'\n"
+    )
 
 
 def test_a_rewards_error_is_a_row_s_where_two_policies_are_compared() -> None:

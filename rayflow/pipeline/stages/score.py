@@ -136,12 +136,12 @@ class ScoreStage(ShardStage):
 
     def setup(self) -> None:
         """Load the reward."""
+        # The pool starts its threads on demand, so without a judge it has none.
+        self._threads, self._turn = ThreadPoolExecutor(JUDGED_PROMPTS, "score"), threading.Lock()
         self._reward: Reward = build("reward", self.reward_options)
         self._reward.setup()
         tokenize_with(self._reward, self.tokenizer_model)
         self._needs, self._judges = reward_needs(self._reward), judges_in(self._reward)
-        # The pool starts its threads on demand, so without a judge it has none.
-        self._threads, self._turn = ThreadPoolExecutor(JUDGED_PROMPTS, "score"), threading.Lock()
 
     def serves(self, other: ShardStage) -> bool:
         """The same reward scores other responses as well."""

@@ -5,34 +5,38 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Any
 
-import numpy as np
 import pyarrow.parquet as pq
 
 from rayflow.config import RunConfig
 from rayflow.core.options import KindOptions, build
 from rayflow.core.registry import resolve
-from rayflow.core.rows import Answered, Answers, SampledResponses
-from rayflow.core.schema import from_table, to_table
+from rayflow.core.rows import Answers, ComparedVerdict, Failure, Prompt, Row, SampledResponses, Verdict
+from rayflow.core.schema import from_table, to_table, view
 from rayflow.core.seeds import sampling_seed
 from rayflow.endpoints.scope import Account, charged_to, current_scope
 from rayflow.engines.base import Engine, SamplingOptions
 from rayflow.engines.transformers import TransformersEngine
-from rayflow.errors import DataError, RewardError
-from rayflow.evaluation.win_rate import comparable, compare, compare_all
+from rayflow.errors import DataError
 from rayflow.models.chat.reasoning import split, without_reasoning
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, prompt_token_ids
 from rayflow.models.device_map import num_gpus_for
 from rayflow.models.downcast import default_dtype
 from rayflow.models.kv_cache import kv_cache
-from rayflow.pipeline.stages.base import read_rows, row_failure
-from rayflow.rewards.base import close_reward, reads_reasoning, reward_needs, scores_of
-from rayflow.rewards.by_task import is_verified
-from rayflow.rewards.functions.sampled import sampled_texts
-from rayflow.rewards.rule import rules_in
-from rayflow.runtime.activity import count_row
+from rayflow.pipeline.stages.base import ShardStage, failure_of, read_rows
+from rayflow.pipeline.stages.evaluate import CompareStage
+from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.pipeline.verdict.comparison import (
+    SCORED,
+    StoredSide,
+    paired_sides,
+    verdicts_on,
+    with_reward,
+    without_response,
+)
+from rayflow.rewards.base import reward_needs
 from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.files import replacing
 from rayflow.storage.paths import Place, local
@@ -42,6 +46,9 @@ _BYTES_PER_TOKEN = 3
 """Of a prompt's text, on the low side: no tokenizer is loaded yet."""
 _CACHE_SHARE = 0.7
 """Of the GPU memory that the weights leave. The rest is for the prefill, the logits and the cache's copies."""
+_SAMPLED = view(SampledResponses, Answers)
+Outcome = tuple[Answers, Row | Failure]
+"""A checkpoint's responses to a prompt, and what the reward has made of them."""
 
 
 @dataclass(frozen=True)
@@ -49,7 +56,7 @@ class ProxyJudge:
     """Samples from a model folder on this worker and compares with stored, scored responses.
 
     Attributes:
-        rows: Parquet file with the validation prompts and the baseline's responses: `Answered` rows, or `Answers`
+        rows: Parquet file with the validation prompts and the baseline's responses: `SCORED` rows, or `Answers`
             where the reward is pairwise.
         engine: samples here; the transformers engine, since the worker's process holds the model anyway.
         sampling: how the policy answers.
@@ -72,20 +79,28 @@ class ProxyJudge:
     account: Account | None = None
 
     def __call__(self, model_dir: Place, rank: int, world_size: int) -> tuple[float, int, int]:
-        """See `training.job.Judge`. A prompt without an answer, or whose answers have no score, does not count."""
+        """See `training.job.Judge`. The evaluation's own stages score, and its rules decide what counts."""
         reward = build("reward", self.reward)
-        view = Answers if reward_needs(reward).pairwise else Answered
-        rows = from_table(pq.read_table(local(self.rows)), view)[rank::world_size]
+        is_pairwise = reward_needs(reward).pairwise
+        stored = from_table(pq.read_table(local(self.rows)), Answers if is_pairwise else SCORED)
+        rows = stored[rank::world_size]
         engine = build("engine", self._within_memory(str(model_dir), rows))
+        scorer: ShardStage = (
+            CompareStage(name="valid-compare", reward_options=self.reward)
+            if is_pairwise
+            else ScoreStage(name="valid-score", reward_options=self.reward, compared=True)
+        )
         with contextlib.ExitStack() as ends:
             # Its stored answers are discarded when the stage ends.
             ends.enter_context(charged_to(self.account, "train", f"{model_dir.name}-{rank}"))
-            # Before `setup`: one that fails half-way has started something, too.
-            ends.callback(close_reward, reward)
             ends.callback(engine.close)
             engine.setup(str(model_dir))
-            reward.setup()
-            return *self._wins(engine, reward, rows), len(rows)
+            ends.callback(scorer.close)  # a `setup` that fails half-way has started something, too
+            scorer.setup()
+            outcomes = asyncio.run(self._outcomes(engine, scorer, rows))
+        policy, baseline, judged = _sides(outcomes, stored, is_pairwise)
+        verdicts = verdicts_on(paired_sides(policy, baseline, reward), judged)
+        return sum(row.win_rate for row in verdicts), len(verdicts) - len(policy.failed), len(verdicts)
 
     def _within_memory(self, model: str, rows: Sequence[Answers]) -> KindOptions:
         """The engine's options, with no more responses in a batch than the KV cache can hold next to the training."""
@@ -103,26 +118,20 @@ class ProxyJudge:
         fitting = int(_CACHE_SHARE * room / (each + cache.recurrent_bytes))
         return options.model_copy(update={"max_batch_rows": max(1, min(options.max_batch_rows, fitting))})
 
-    def _wins(self, engine: Engine, reward: Any, rows: Sequence[Any]) -> tuple[float, int]:
-        """The sum of the win shares on these prompts, and how many of them count; of the others it is said why."""
-        wins, count = 0.0, 0
-        for row, made in zip(rows, asyncio.run(self._answers(engine, rows)), strict=True):
-            try:
-                wins += _win_share(reward, row, made)
-                count += 1
-            except Exception as error:
-                failure = row_failure(
-                    row.prompt_id, "comparison failed", error, (reward,), RewardError, DataError
-                )
-                print(f"Validation prompt {row.prompt_id} does not count: {failure.detail}", flush=True)
-            count_row()
-        return wins, count
+    async def _outcomes(self, engine: Engine, scorer: ShardStage, rows: Sequence[Answers]) -> list[Outcome]:
+        """All prompts are in the engine's hands together."""
+        answers = await asyncio.gather(*(self._answer(engine, row) for row in rows))
+        pairs = list(zip(answers, rows, strict=True))
+        sampled = [pair for pair in pairs if not isinstance(pair[0], Failure)]
+        answered = [own for own, _ in sampled]
+        results = await scorer.process(sampled if isinstance(scorer, CompareStage) else answered)
+        unanswered = [
+            (without_response(_only(Prompt, row)), own) for own, row in pairs if isinstance(own, Failure)
+        ]
+        return [*zip(answered, results, strict=True), *unanswered]
 
-    async def _answers(self, engine: Engine, rows: Sequence[Answers]) -> list[SampledResponses | DataError]:
-        """The policy's answers, or why there are none; all prompts are in the engine's hands together."""
-        return await asyncio.gather(*(self._answer(engine, row) for row in rows))
-
-    async def _answer(self, engine: Engine, row: Answers) -> SampledResponses | DataError:
+    async def _answer(self, engine: Engine, row: Answers) -> Any:
+        """A `_SAMPLED` row, or a `Failure`."""
         seed = sampling_seed(self.seed, "validate", row.prompt_id)
         try:
             ids = prompt_token_ids(engine.tokenizer, row, self.chat)
@@ -130,14 +139,10 @@ class ProxyJudge:
                 ids = without_reasoning(engine.tokenizer, ids, self.chat.thoughts)
             made = await engine.generate(ids, self.sampling, seed)
         except DataError as error:
-            return error
+            return failure_of(row.prompt_id, "sampling failed", str(error))
         said = split(engine.tokenizer, ids, made.responses, made.token_ids, self.chat.thoughts)
-        return SampledResponses(
-            prompt_id=row.prompt_id,
-            prompt=row.prompt,
-            messages=row.messages,
-            target=row.target,
-            metadata=row.metadata,
+        return _SAMPLED(
+            **vars(_only(Prompt, row)),
             responses=said.answers,
             finish_reasons=said.endings(made.finish_reasons),
             thoughts=said.thoughts,
@@ -145,21 +150,30 @@ class ProxyJudge:
         )
 
 
-def _win_share(reward: Any, row: Any, made: SampledResponses | DataError) -> float:
-    """Of the policy's answers against the baseline's to one prompt."""
-    if isinstance(made, DataError):
-        raise made
-    cut, unfinished = made.cut, made.unfinished
-    if reward_needs(reward).pairwise:
-        return float(compare_all(reward, row, made.responses, cut, unfinished).mean())
-    scores = np.full(len(cut), np.nan)
-    if not unfinished.all() or reads_reasoning(reward):
-        texts = sampled_texts(made.responses, made.thoughts, made.token_ids)
-        scores = scores_of(reward, row, texts if any(rules_in(reward)) else made.responses, cut, unfinished)
-    rewards = comparable((scores, row.rewards), (unfinished, row.unfinished), is_verified(reward, row))
-    if rewards is None:
-        raise RewardError("all responses of the policy and the baseline ended inside the reasoning trace")
-    return compare(*rewards)[0]
+def _sides(
+    outcomes: Sequence[Outcome], stored: Sequence[Any], is_pairwise: bool
+) -> tuple[StoredSide, StoredSide, dict[str, Verdict]]:
+    """The checkpoint's side and the baseline's, and the verdicts of a pairwise reward."""
+    policy, judged = StoredSide({}, {}), dict[str, Verdict]()
+    answers = {row.prompt_id: row for row in stored}
+    baseline = {key: with_reward(row, 0.0) if is_pairwise else row for key, row in answers.items()}
+    for own, result in outcomes:
+        key, row = own.prompt_id, _only(Answers, own)
+        if isinstance(result, Failure):
+            print(f"Validation prompt {key} counts as the lowest reward: {result.detail}", flush=True)
+            policy.failed[key] = row
+        elif isinstance(result, ComparedVerdict):
+            judged[key], policy.scored[key] = result, with_reward(row, result.policy_rewards)
+            baseline[key] = with_reward(answers[key], result.baseline_rewards)
+        else:
+            policy.scored[key] = _only(SCORED, row, result)
+    return policy, StoredSide(baseline, {}), judged
+
+
+def _only(record: type[Any], *rows: Any) -> Any:
+    """The columns of one prompt's `rows` that a record has."""
+    columns = {name: value for row in rows for name, value in vars(row).items()}
+    return record(**{each.name: columns[each.name] for each in fields(record) if each.name in columns})
 
 
 @dataclass(frozen=True)
@@ -198,10 +212,10 @@ class Validation:
     def judge(self, sources: list[Artifact], folder: Place, seed: int, precision: str | None) -> ProxyJudge:
         """Gather the baseline's rows in one file, for all workers."""
         path = folder / "validation.parquet"
-        view = Answered if self.rankers is None else Answers
-        rows = [row for i in each_shard(sources) for row in read_rows(sources, i, view)]
+        record = SCORED if self.rankers is None else Answers
+        rows = [row for i in each_shard(sources) for row in read_rows(sources, i, record)]
         with replacing(path) as pending:
-            pq.write_table(to_table(rows, view), pending)
+            pq.write_table(to_table(rows, record), pending)
         engine = resolve("engine", "transformers").Config(dtype=precision)
         return ProxyJudge(
             path,

@@ -1,9 +1,9 @@
-"""Two models' stored responses as a `Comparison`. Validation, searches, rounds, evaluations and nights all use this."""
+"""Two models' stored responses as a `Comparison`. Checkpoints, searches, rounds, evaluations and nights use this."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -21,12 +21,15 @@ from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.evaluate import EvaluateStage, on_one_scale
 from rayflow.pipeline.stages.measure import answered_rows
 from rayflow.pipeline.stages.rubric import CriterionWeights
+from rayflow.rewards.base import reward_needs
 from rayflow.sources.dedup import normalized
 from rayflow.sources.holdout import units_of
 from rayflow.storage.artifact import Artifact, each_shard
 
 Artifacts = dict[str, Artifact]
 Pair = tuple[Answered, Answered]
+SCORED = view(Answered, CriterionWeights)
+"""The columns by which a pointwise reward compares two models."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +68,7 @@ def comparison_of(
     """
     reward, policy = build("reward", stage.reward), policy_side(stage, artifacts)
     baseline = rival or _side(stage, artifacts, is_policy=False)
-    pairs = _pairs(policy, baseline, reward, is_pairwise=stage.compared is not None)
+    pairs = paired_sides(policy, baseline, reward)
     # A pairwise reward has compared the responses themselves.
     is_judged = stage.compared is not None and rival is None
     judged = _by_id([artifacts[str(stage.compared)]], Verdict) if is_judged else {}
@@ -74,7 +77,7 @@ def comparison_of(
         answers = [row for row, _ in pairs]
         return Comparison(
             name=name,
-            rows=[judged.get(pair[0].prompt_id) or verdict(*pair) for pair in pairs],
+            rows=verdicts_on(pairs, judged),
             pairs=pairs,
             failed={row.prompt_id for row in answers if row.prompt_id in policy.failed},
             baseline_failed={row.prompt_id for row in answers if row.prompt_id in baseline.failed},
@@ -97,22 +100,26 @@ def comparison_of(
 def _side(stage: EvaluateStage, artifacts: Artifacts, is_policy: bool) -> StoredSide:
     sources = [artifacts[name] for name in (stage.policy if is_policy else stage.baseline)]
     if stage.compared is None:
-        scored = _by_id(sources, view(Answered, CriterionWeights))
+        scored = _by_id(sources, SCORED)
     else:
         judged = {pair[0].prompt_id: pair[0 if is_policy else 1] for pair in answered_rows(stage, artifacts)}
         scored = {
-            key: judged.get(key) or _with_reward(row, 0.0) for key, row in _by_id(sources, Answers).items()
+            key: judged.get(key) or with_reward(row, 0.0) for key, row in _by_id(sources, Answers).items()
         }
     if len(scored) == sources[0].manifest().num_rows:
         return StoredSide(scored, {})
     answered = _by_id(sources[:2], Answers)
     if is_policy or stage.is_baseline_sampled:  # a missing target or given response is a gap in the data
-        answered = {key: _no_response(row) for key, row in _by_id(sources[:1], Prompt).items()} | answered
+        answered = {key: without_response(row) for key, row in _by_id(sources[:1], Prompt).items()} | answered
     return StoredSide(scored, {key: row for key, row in answered.items() if key not in scored})
 
 
-def _pairs(policy: StoredSide, baseline: StoredSide, reward: Any, is_pairwise: bool) -> list[Pair]:
-    """A failure gets the reward 0, or the lowest reward of either model if that is lower."""
+def paired_sides(policy: StoredSide, baseline: StoredSide, reward: Any) -> list[Pair]:
+    """The prompts that count. A failure gets the reward 0, or the lowest reward of either model if that is lower.
+
+    A pairwise reward's log-odds are 0 for the baseline, so there a failure gets at most -1.
+    """
+    is_pairwise = reward_needs(reward).pairwise
     common = [(row, baseline.scored[key]) for key, row in policy.scored.items() if key in baseline.scored]
     pairs = common if is_pairwise else on_one_scale(common, reward)
     lost = [(row, baseline.scored[key]) for key, row in policy.failed.items() if key in baseline.scored]
@@ -120,17 +127,24 @@ def _pairs(policy: StoredSide, baseline: StoredSide, reward: Any, is_pairwise: b
     if not (lost or won):
         return pairs
     rewards = np.concatenate([row.rewards for side in (policy, baseline) for row in side.scored.values()])
-    lowest = float(np.nanmin(rewards, initial=0.0))
-    failures = [(_with_reward(own, lowest), other) for own, other in lost]
-    failures += [(own, _with_reward(other, lowest)) for own, other in won]
+    lowest = float(np.nanmin(rewards, initial=-1.0 if is_pairwise else 0.0))
+    failures = [(with_reward(own, lowest), other) for own, other in lost]
+    failures += [(own, with_reward(other, lowest)) for own, other in won]
     return pairs + failures
 
 
-def _with_reward(row: Answers, reward: float) -> Answered:
+def verdicts_on(pairs: Sequence[Pair], judged: Mapping[str, Verdict]) -> list[Verdict]:
+    """By prompt, what a pairwise reward has `judged`, or else what follows from the rewards."""
+    return [judged.get(pair[0].prompt_id) or verdict(*pair) for pair in pairs]
+
+
+def with_reward(row: Answers, reward: float | np.ndarray) -> Answered:
+    """One reward for all responses, or one for each."""
     return Answered(**vars(row), rewards=np.full(len(row.responses), reward))
 
 
-def _no_response(row: Prompt) -> Answers:
+def without_response(row: Prompt) -> Answers:
+    """The row of a model that could not sample."""
     return Answers(**vars(row), responses=("",), token_ids=(np.zeros(0, np.int32),))
 
 
