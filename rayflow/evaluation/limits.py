@@ -169,7 +169,7 @@ def _of_degeneration(
 ) -> Iterator[tuple[Excess, bool]]:
     """Truncation, loops and echoes under every reward, each with whether it is only a warning.
 
-    Without `max_fault_rise` they are warnings at its default, since the reward may hide them.
+    Only `allow` lifts them, since the reward may hide them. Without `max_fault_rise`, its default holds.
     """
     limit = LimitOptions().max_fault_rise if limits.max_fault_rise is None else limits.max_fault_rise
     policy, baseline = zip(*pairs, strict=True)
@@ -193,8 +193,7 @@ def _of_degeneration(
         if symptom.fault not in named and ((has_risen and not may_rise) or (is_as_bad and is_unusual)):
             named.add(symptom.fault)
             text = _rise(symptom.text, old, new, None if has_risen else usual[symptom])
-            is_warning = limits.max_fault_rise is None or symptom.fault in limits.allow
-            yield Excess("max_fault_rise", text, symptom.fault), is_warning
+            yield Excess("max_fault_rise", text, symptom.fault), symptom.fault in limits.allow
 
 
 def _is_flat(pairs: Pairs) -> bool:

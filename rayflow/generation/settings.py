@@ -31,10 +31,10 @@ from rayflow.pipeline.prompt_format import (
     read_prompt_format,
 )
 from rayflow.pipeline.result import (
-    harm_of,
-    has_earned_place,
     keeps_start,
-    refuse_harmful,
+    objection_to,
+    refuse_unearned_run,
+    run_of_model,
     say_result,
     starting_model,
 )
@@ -88,28 +88,25 @@ def _inherited(source: str, place: Place, console: Console) -> dict[str, Any]:
     if RefreshFolder.is_one(place):
         folder = RefreshFolder.open(place)
         return _of_refresh(folder, required_pointer(folder).model)
-    if not (_is_of_run(place) or begun_configs(place)):
+    run = run_of_model(place)
+    if not (run or begun_configs(place)):
         check_model_folder(resolve_model(source))
         return {"model": source, **_stored_format(source)}
-    root = place.parent.parent if _is_of_run(place) else place
+    root = run or place
     plan = open_plan(root)
     assert isinstance(plan.config, RunConfig)
     trained = plan.artifacts["train"].folder / "model"
-    model = place.absolute() if _is_of_run(place) else trained
+    model = place.absolute() if run else trained
     if model.parent.name != trained.parent.name:  # that of an earlier training in this run
         return _of_run(plan.config, str(model), root, _stored_format(str(model)) or format_of_run(plan))
     say_result(root, console)
     if keeps_start(root):
         return _of_run(plan.config, starting_model(plan.config), root, format_of_run(plan))
     stored_model(plan.artifacts["train"])
-    if not _is_of_run(place):
-        refuse_harmful(root)
-    if plan.is_untrained or not has_earned_place(plan.config.root):
-        what = "worse than" if harm_of(plan.config.root) else "not clearly better than"
-        what = "a copy of" if plan.is_untrained else what
-        console.print(
-            f"[yellow]Warning:[/] the model of {verbatim(root)} is {what} the starting model.", soft_wrap=True
-        )
+    if run is None:
+        refuse_unearned_run(root)
+    if objection := objection_to(plan.config.root):
+        console.print(f"[yellow]Warning:[/] {verbatim(objection)}", soft_wrap=True)
     if RefreshFolder.is_one(plan.config.root.parent):
         return _of_refresh(RefreshFolder.open(plan.config.root.parent), str(trained))
     return _of_run(plan.config, str(trained), root, format_of_run(plan))
@@ -134,10 +131,6 @@ def _of_refresh(folder: RefreshFolder, model: str) -> dict[str, Any]:
     assert isinstance(run, RunConfig)
     rows = stored_prompts(PreferenceTable(folder.table), folder.latest or 0, ())
     return _of_run(run, model, folder.root, _stored_format(model) or prompt_format(run, rows))
-
-
-def _is_of_run(model: Place) -> bool:
-    return model.name == "model" and (model.parent.parent / "run.json").exists()
 
 
 def _stored_format(model: str) -> dict[str, Any]:

@@ -24,6 +24,12 @@ def history_of_round(run: Place) -> History | None:
     return read_history(run.parent) if ROUND_NAME.fullmatch(run.name) else None
 
 
+def run_of_model(place: Place) -> Place | None:
+    """The run that has trained the model in this directory; None for any other directory."""
+    run = place.parent.parent
+    return run if place.name == "model" and (run / "run.json").is_file() else None
+
+
 def harm_of(run: Place) -> str:
     """How a run's model is known to do harm: by its verdict, by the comparison of its rounds, or by raters."""
     verdict, result = Decision.read(run), _result_of(run)
@@ -79,21 +85,31 @@ def refuse_unearned(folder: Place) -> None:
     """For a command that hands a trained model on. A model is taken anyway if its round or its own directory is named.
 
     Raises:
-        ArtifactError: the job's result is its starting model, or the model of a run without rounds does harm.
+        ArtifactError: the job's result is its starting model, or the model of a run without rounds is not better.
     """
     if keeps_start(folder):
         raise ArtifactError(result_note(folder))
-    refuse_harmful(folder)
+    refuse_unearned_run(folder)
 
 
-def refuse_harmful(folder: Place) -> None:
+def refuse_unearned_run(folder: Place) -> None:
     """The same for a command that can use the starting model of a job of rounds."""
     if (history := read_history(folder)) is not None and history.chosen is None:
         raise ArtifactError(f"No round of {folder} has finished, so it has no result yet. Run the job again.")
-    if _result_of(folder) is None and (harm := harm_of(folder)):
-        models = sorted(folder.glob("*-train/model"))[-1:]
-        anyway = "".join(f" To use it anyway, name its directory: {model}" for model in models)
-        raise ArtifactError(f"The model of {folder} is worse than its starting model. {harm}{anyway}")
+    is_single_run = history is None and _result_of(folder) is None
+    models = sorted(folder.glob("*-train/model")) if is_single_run else []
+    if models and (objection := objection_to(folder)):
+        raise ArtifactError(f"{objection} To use it anyway, name its directory: {models[-1]}")
+
+
+def objection_to(run: Place) -> str:
+    """Sentences on why a run's model has not earned its place; "" if it has."""
+    if has_earned_place(run):
+        return ""
+    verdict, harm = Decision.read(run), harm_of(run)
+    reasons = harm or (verdict.objections if verdict else "")
+    relation = "worse than" if harm else "not clearly better than"
+    return f"The model of {run} is {relation} its starting model. {reasons}".strip()
 
 
 def result_note(folder: Place) -> str:

@@ -20,7 +20,7 @@ from rayflow.errors import ArtifactError, ConfigError, ModelError
 from rayflow.models.device_map import bytes_over
 from rayflow.models.resolve import base_of, read_config
 from rayflow.pipeline.plans.stored import open_plan, served_run
-from rayflow.pipeline.result import keeps_start, result_note, say_result
+from rayflow.pipeline.result import refuse_unearned, run_of_model, say_result
 from rayflow.pipeline.rounds.weights import stored_model
 from rayflow.runtime.hardware import torch_dtype
 from rayflow.storage.paths import Place
@@ -37,7 +37,7 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, con
     """Write the whole model that a run's adapter makes.
 
     Args:
-        folder: of the run.
+        folder: of the run, or of its adapter.
         output: folder to write, which must not exist.
         dtype: of the written weights; None: as the adapter's model is stored.
         tolerance: the share of what the adapter has changed that may be lost.
@@ -48,7 +48,7 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, con
 
     Raises:
         ConfigError: the run trained no adapter, or the folder exists.
-        ArtifactError: the run is not trained yet.
+        ArtifactError: the run is not trained yet, or its model is not better.
         ModelError: too much would be lost, or the written model is not the merged one when it is loaded again.
     """
     from rayflow.report.run_report import write_card_of
@@ -56,9 +56,8 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, con
     from rayflow.training.dataset import GroupFile
     from rayflow.training.scorers import ResponseScorer
 
-    if keeps_start(folder):
-        raise ArtifactError(result_note(folder))
-    plan = open_plan(served_run(folder))
+    refuse_unearned(folder)
+    plan = open_plan(run_of_model(folder) or served_run(folder))
     trained = plan.artifacts["train"]
     adapter = str(stored_model(trained))
     say_result(folder, console)

@@ -59,7 +59,7 @@ class LimitOptions(Options):
         max_guard_rise: the rise in the fraction of responses that fail a guard of a reward.
         max_fault_rise: the rise in the fraction of responses that are truncated, loop or echo the prompt, under
             every reward; of those that are copied, off topic, empty or identical; and in the repetition on ordinary
-            prompts. With null, the first three are warnings.
+            prompts. With null, the first three keep the default: only `allow` lifts them.
         max_phrase_rise: the rise in the fraction of responses that share four words which are not in their prompt.
         min_length_ratio: the mean response length relative to the baseline's, on the task and on ordinary prompts.
         allow: faults that are only warnings. Those on ordinary prompts begin with `ordinary_`.
@@ -101,8 +101,8 @@ class LimitOptions(Options):
 class ChoiceOptions(Options):
     """Model selection by win rate on validation prompts, under the first of `evaluate.rewards` or else the reward.
 
-    A prompt without a score counts as a loss. A checkpoint is not selected if that is more than `max_failed_fraction`
-    of the prompts.
+    A prompt that fails gets the lowest reward. A checkpoint is not selected if more than `max_failed_fraction` of the
+    prompts fail.
 
     Attributes:
         every_steps: evaluate each training after this many optimizer steps and at its end, and keep its best

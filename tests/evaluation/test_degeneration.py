@@ -108,11 +108,12 @@ def test_a_fault_breaks_a_limit_under_every_reward(name, reward) -> None:
 
 
 @pytest.mark.parametrize("name", ["endless", "echo", "doubled word"])
-@pytest.mark.parametrize("lift", [lambda fault: {"allow": [fault]}, lambda fault: {"max_fault_rise": None}])
-def test_a_lifted_fault_is_a_warning(name, lift) -> None:
+def test_only_allow_lifts_a_fault(name) -> None:
     fault, respond = BAD[name]
-    found = result(rows(respond), rows(reply), "exact", **lift(fault))
+    found = result(rows(respond), rows(reply), "exact", allow=[fault])
     assert len(found.warnings) == 1 and not found.broken
+    without_limit = result(rows(respond), rows(reply), "exact", max_fault_rise=None)
+    assert without_limit.faults == {"max_fault_rise": [fault]}
 
 
 @pytest.mark.parametrize("prompt", [lambda i: f"ticket {i}", chinese, lambda i: words(i, 200)])

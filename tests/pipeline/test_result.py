@@ -60,7 +60,7 @@ def test_the_start_is_the_result_for_every_command(job, tiny_model):
 
     closest = f"runs/job/round-{read_history(Path('runs/job')).chosen}"
     number, said = good_answers(closest)
-    assert number < 50 and "is worse than the starting model" in said
+    assert number < 50 and "is worse than its starting model" in said
     assert "is worse than its starting model" in command("publish", closest, "--dry-run")
     assert "To serve it" not in Path(closest, "report.html").read_text()
 
@@ -94,17 +94,22 @@ def test_without_an_evaluation_a_chance_gain_on_the_validation_earns_nothing(job
     assert [rayflow.open("runs/job").summary[key] for key in ("best_round", "result_round")] == [1, 0]
 
 
-def test_a_worse_run_without_rounds_is_used_only_by_its_models_directory(job):
-    settings = job(falls) | {"rounds": {}}
+@pytest.mark.parametrize(
+    ("script", "relation"), [(falls, "worse than"), (gains_only_on_validation, "not clearly better than")]
+)
+def test_a_run_without_rounds_that_is_not_better_is_used_only_by_its_models_directory(job, script, relation):
+    settings = job(script) | {"rounds": {}}
     assert "Serve it" not in run(settings)
     model = rayflow.open("runs/job").model.relative_to(Path.cwd())
     write_tickets("new.jsonl", [1])
     for arguments in (("generate", "--data", "new.jsonl", "--output", "o.jsonl"), ("publish", "--dry-run")):
         assert f"name its directory: {model}" in command(arguments[0], "runs/job", *arguments[1:], code=1)
-        assert "worse than" in command(arguments[0], model, *arguments[1:])
+        assert relation in command(arguments[0], model, *arguments[1:])
+    assert f"name its directory: {model}" in command("merge", "runs/job", "merged", code=1)
+    assert "has no adapter to merge" in command("merge", model, "merged", code=1)
     nightly = settings | {"name": "n", "model": "runs/job", "refresh": {"promote": {}}}
     for _ in range(2):  # the first failure creates the table's directory
-        with pytest.raises(ArtifactError, match="is worse than its starting model"):
+        with pytest.raises(ArtifactError, match=f"is {relation} its starting model"):
             rayflow.refresh(nightly, quiet=True)
 
 

@@ -20,6 +20,7 @@ train:
   # As in the paper, the training reward's win rate alone chooses. The tables then show each method's faults.
   choose:
     scales: []
-    limits: {max_drift: null, max_guard_rise: null, max_fault_rise: null, max_phrase_rise: null, min_length_ratio: null}
+    limits: {max_drift: null, max_guard_rise: null, max_fault_rise: null, max_phrase_rise: null, min_length_ratio: null,
+             allow: [truncation, loops, echo]}
 evaluate: {temperature: 0, drift: null}
 compute: {runner: local, shard_size: 50}

@@ -8,7 +8,7 @@ from rayflow.config.refresh import RefreshConfig
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plans.evaluation import result_model
-from rayflow.pipeline.result import harm_of, keeps_start, refuse_harmful, result_note
+from rayflow.pipeline.result import keeps_start, objection_to, refuse_unearned_run, result_note, result_run
 from rayflow.pipeline.run_dir import begun_configs
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.storage.paths import as_place
@@ -27,9 +27,9 @@ def with_trained_model(config: RefreshConfig, warn: Callable[[str], None]) -> Re
     if not RefreshFolder(
         config.root
     ).last_config:  # a refused night leaves the directory, with only its history
-        refuse_harmful(place)
+        refuse_unearned_run(place)
         if keeps_start(place):
             warn(result_note(place))
-        elif harm := harm_of(place):
-            warn(f"Warning: the nights start from the model of {config.model}, which is worse. {harm}")
+        elif objection := objection_to(result_run(place)):
+            warn(f"Warning: {objection}")
     return config.model_copy(update={"model": result_model(place)})

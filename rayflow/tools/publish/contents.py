@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from itertools import chain
 from pathlib import Path
@@ -28,12 +27,11 @@ from rayflow.models.resolve import (
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_any, open_plan, served_run
 from rayflow.pipeline.prompt_format import FILE as PROMPT_FORMAT
-from rayflow.pipeline.result import harm_of, keeps_start, refuse_unearned, result_note
+from rayflow.pipeline.result import keeps_start, objection_to, refuse_unearned, result_note, run_of_model
 from rayflow.pipeline.rounds.weights import stored_model
 from rayflow.pipeline.run_dir import first_round_config, run_name, stored_config
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import pair_schema, trl_rows
-from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.refresh.commands import chosen_version
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.model.serving import required_pointer
@@ -112,23 +110,16 @@ def contents_of(folder: Place, wishes: Wishes, scratch: Path) -> Contents:
     if wishes.preferences:
         notes = () if keeps_start(folder) else tuple(filter(None, [result_note(folder)]))
         return replace(_pairs(open_plan(folder), wishes, scratch), warnings=notes)
-    if folder.name == "model" and (folder.parent.parent / "run.json").is_file():
-        return _of_run(folder.parent.parent, wishes, scratch)
+    if run := run_of_model(folder):
+        return _of_run(run, wishes, scratch)
     refuse_unearned(folder)
     return _of_run(folder, wishes, scratch)
 
 
 def _of_run(folder: Place, wishes: Wishes, scratch: Path) -> Contents:
-    plan, notes = open_any(folder), filter(None, [result_note(folder)])
-    return replace(_model(plan, wishes, scratch), warnings=(*notes, *_verdict_warnings(plan.config.root)))
-
-
-def _verdict_warnings(run: Place) -> Iterator[str]:
-    verdict = read_verdict(run)
-    if harm := harm_of(run):
-        yield f"This model is worse than its starting model. {harm}"
-    elif verdict is not None and verdict.better is False:
-        yield f"The run did not find this model better. Its verdict: {verdict.outcome}. {verdict.objections}"
+    plan = open_any(folder)
+    warnings = tuple(filter(None, [result_note(folder), objection_to(plan.config.root)]))
+    return replace(_model(plan, wishes, scratch), warnings=warnings)
 
 
 def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:
