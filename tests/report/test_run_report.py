@@ -90,7 +90,7 @@ def trained(folder: Path, text: str | bytes, **told: int) -> Artifact:
     made.begin({}, 0)
     log = made.folder / "metrics.jsonl"
     log.write_bytes(text if isinstance(text, bytes) else text.encode())
-    made.commit(0.0, 10.0, {"num_groups": 64, "num_steps": 2} | told)
+    made.commit(0.0, 10.0, {"num_groups": 64, "num_trained": 64, "num_steps": 2} | told)
     return made
 
 
