@@ -8,6 +8,7 @@ from typing import Any
 
 from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig, for_date
+from rayflow.migrate.days import has_changed_without_digest, is_stamped_by_log
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.sources.files.delta import DeltaVersion, delta_version, log_state, snapshot
 from rayflow.sources.files.hub import is_on_hub
@@ -33,21 +34,14 @@ def has_changed(config: RefreshConfig, folder: RefreshFolder, day: str) -> bool:
     record = folder.day_record(day)
     if not record or (config.refresh.missing == "drop" and day != folder.last_day):
         return False
-    # A record without `by_log` has stamped a Delta table by its directory.
-    if (files := _data(config, day, by_log="by_log" in record)) is None:
+    if (files := _data(config, day, by_log=is_stamped_by_log(record))) is None:
         return False
     if "digest" in record:
         return _stat(files) != record["stat"] and _digest(files) != record["digest"]
-    if "size" not in record:
-        return False
-    # This record has only the size of the training data.
-    stats = [
-        each.stat()
-        for each in _daily_data(config.prompts.train, for_date(config, day).prompts.train, by_log=False) or ()
-        if not isinstance(each, DeltaVersion)
-    ]
-    is_later = any(each.st_mtime > record["finished"] for each in stats)
-    return is_later or sum(each.st_size for each in stats) != record["size"]
+    trained = _daily_data(config.prompts.train, for_date(config, day).prompts.train, by_log=False) or ()
+    return has_changed_without_digest(
+        record, [each for each in trained if not isinstance(each, DeltaVersion)]
+    )
 
 
 def with_first_template(config: RefreshConfig, folder: RefreshFolder, day: str) -> RefreshConfig:

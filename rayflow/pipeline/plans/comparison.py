@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from rayflow.config import RunConfig
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.options import KindOptions, build
+from rayflow.engines.base import engine_needs
 from rayflow.pipeline.stages.base import Stage, Step
+from rayflow.pipeline.stages.encode import EncodeStage
 from rayflow.pipeline.stages.evaluate import CompareStage, EvaluateStage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
@@ -35,6 +37,20 @@ class Side:
     def names(self) -> tuple[str, ...]:
         """Of the prompts, the responses and the scores."""
         return self.answer.inputs[0], *(stage.name for stage in self.step)
+
+
+def target_stage(config: RunConfig | EvaluateConfig, name: str, prompts: str, model: str) -> EncodeStage:
+    """The targets of the stage `prompts` as one side's responses, in the tokens of `model`."""
+    return EncodeStage(
+        name=name,
+        inputs=(prompts,),
+        model=model,
+        answers="target",
+        pool=config.compute.encode,
+        chat=config.chat,
+        compared=True,
+        max_model_len=engine_needs(config.sample.engine).max_model_len,
+    )
 
 
 def scored_side(config: RunConfig | EvaluateConfig, reward: KindOptions, answer: Stage, name: str) -> Side:

@@ -21,7 +21,7 @@ from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import steps_of
-from rayflow.pipeline.plans.comparison import comparison_stages, scored_side
+from rayflow.pipeline.plans.comparison import comparison_stages, scored_side, target_stage
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.result import keeps_start, result_run, starting_model
 from rayflow.pipeline.rounds.weights import stored_model
@@ -160,15 +160,7 @@ def _side(config: EvaluateConfig, name: str) -> Side:
         )
         return Side(name, sample, ((sample, measured),), diversity)
     if options.target:
-        encode = EncodeStage(
-            name=f"{name}-encode",
-            inputs=(PROMPTS,),
-            model=model,
-            answers="target",
-            pool=config.compute.encode,
-            chat=config.chat,
-            compared=True,
-        )
+        encode = target_stage(config, f"{name}-encode", PROMPTS, model)
         return Side(name, encode, ((encode,),), "")
     assert options.responses is not None
     given = GivenStage(name=f"{name}-responses", inputs=(PROMPTS,), source=options.responses)

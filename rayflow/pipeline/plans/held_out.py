@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from rayflow.config import RunConfig
 from rayflow.core.options import KindOptions
-from rayflow.engines.base import SamplingOptions, engine_needs
+from rayflow.engines.base import SamplingOptions
 from rayflow.models.resolve import resolve_model
-from rayflow.pipeline.plans.comparison import Side, comparison_stages, comparison_steps, scored_side
+from rayflow.pipeline.plans.comparison import (
+    Side,
+    comparison_stages,
+    comparison_steps,
+    scored_side,
+    target_stage,
+)
 from rayflow.pipeline.plans.drift import policy_steps
 from rayflow.pipeline.plans.samplers import sampling_seed_of, with_head_dtype
 from rayflow.pipeline.plans.trainer_nodes import on_trainer_nodes
 from rayflow.pipeline.stages.base import Stage, Step
-from rayflow.pipeline.stages.encode import EncodeStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.set_aside import SetAsideStage
@@ -137,16 +142,7 @@ def _baseline(
     """On the prompts of `part`: the responses of the baseline model, or the prompts' targets."""
     prompts, model = f"{part}-prompts", _baseline_model(config)
     if kind == "target":
-        answer: Stage = EncodeStage(
-            name=f"{part}-encode-target",
-            inputs=(prompts,),
-            model=model,
-            answers="target",
-            pool=config.compute.encode,
-            chat=config.chat,
-            compared=True,
-            max_model_len=engine_needs(config.sample.engine).max_model_len,
-        )
+        answer: Stage = target_stage(config, f"{part}-encode-target", prompts, model)
     else:
         answer = _sample(config, f"{part}-sample-sft", (prompts,), model, sampling, "baseline")
     return scored_side(config, reward, answer, f"{part}-score-{kind}")

@@ -24,9 +24,8 @@ def with_trained_model(config: RefreshConfig, warn: Callable[[str], None]) -> Re
                 "to the model that the nights start from."
             )
         return config
-    if not RefreshFolder(
-        config.root
-    ).last_config:  # a refused night leaves the directory, with only its history
+    # A refused night leaves the table's directory, with only its history.
+    if not RefreshFolder(config.root).last_config:
         refuse_unearned_run(place)
         if keeps_start(place):
             warn(result_note(place))
