@@ -14,6 +14,8 @@ from rayflow.training.dataset import TrainingGroup
 
 TaskGroups = Iterable[tuple[str, TrainingGroup]]
 """Each group with the name of its task. Tasks have rewards of their own scales."""
+MAX_WEIGHT = 10.0
+"""A prompt weighs at most this many typical prompts, and at least the inverse."""
 _ROUNDING = 1e-9
 
 
@@ -27,8 +29,21 @@ def with_largest_margins(read: Callable[[], TaskGroups], fraction: float) -> Ite
     for task, group in read():
         lowest, typical = bounds.get(task, (math.inf, 1.0))
         if _margin(group) >= lowest:
-            # Losses read rewards in float32, where a large offset would swallow the margin.
-            yield replace(group, rewards=(group.rewards - np.nanmin(group.rewards)) / typical)
+            yield _rescaled(group, typical)
+
+
+def _rescaled(group: TrainingGroup, typical: float) -> TrainingGroup:
+    """The group with rewards from 0, in units of the typical margin, and with a bounded weight.
+
+    Without the bounds, a penalty of -1e6 would be all that its step learns from after gradient clipping. Where such
+    penalties are typical, the other prompts would teach nothing.
+    """
+    levels, places = np.unique(group.rewards, return_inverse=True)
+    # Each gap has its own bound, so that an outlier does not flatten the group's other pairs.
+    gaps = np.minimum(np.diff(levels, prepend=levels[0]) / typical, MAX_WEIGHT)
+    rewards = np.cumsum(gaps)[places]
+    margin = _margin(replace(group, rewards=rewards))
+    return replace(group, rewards=rewards * (np.clip(margin, 1 / MAX_WEIGHT, MAX_WEIGHT) / margin))
 
 
 def _largest(margins: np.ndarray, fraction: float) -> np.ndarray:

@@ -2,6 +2,7 @@
 
 import json
 import math
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -63,6 +64,26 @@ def test_the_larger_half_is_kept_in_units_of_its_median(scale, offset):
 def test_ties_stay_together_and_prompts_without_a_pair_never_stay():
     assert list(kept([1, 1, 0, 1, 1, 1])) == [0, 1, 3, 4, 5]
     assert kept([0, 0, 0, 0, 3]) == {4: 1} and not kept([0, 0], 1)
+
+
+@pytest.mark.parametrize(
+    ("margins", "weights"),
+    [
+        ([1, 1, 1e6], [1, 1, 10]),
+        ([1, 1, 1e300], [1, 1, 10]),
+        ([1e6, 1e6, 1], [1, 1, 0.1]),
+        ([1e-7, 1e-7, 1], [1, 1, 10]),
+    ],
+)
+def test_a_prompts_weight_is_bounded_at_both_ends(margins, weights):
+    assert kept(margins, fraction=1) == dict(enumerate(weights))
+
+
+def test_an_outlier_does_not_flatten_the_other_pairs_of_its_prompt():
+    mixed = replace(group("2", 1), rewards=np.array([1, 0, -1e9]), pairs=np.array([[0, 1], [1, 2]]))
+    groups = [("", each) for each in (group("0", 1), group("1", 1), mixed)]
+    rewards = list(with_largest_margins(lambda: groups, 1))[-1].rewards.astype(np.float32)
+    assert (-np.diff(rewards)).tolist() == [1, 10]
 
 
 def test_each_task_keeps_its_own_half():
