@@ -61,7 +61,9 @@ class StructuredOutputs(Options):
         if self.choice:
             return "" if text in self.choice else "not one of the choices"
         if self.regex:
-            return "" if re.fullmatch(self.regex, text) else "no match of the regex"
+            # xgrammar's "." matches a line break. Its classes are ASCII, so \W matches "é"; other backends' are not.
+            matches = (re.fullmatch(self.regex, text, re.DOTALL | flag) for flag in (re.ASCII, re.UNICODE))
+            return "" if any(matches) else "no match of the regex"
         return _validation().check(dumps(self.json), text, names_keyword=True)
 
     def check(self, engine: str) -> None:

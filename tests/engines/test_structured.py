@@ -66,6 +66,21 @@ def test_every_response_keeps_its_constraint(kind, tiny_model):
     assert forced.logprobs == pytest.approx(0, abs=1e-4), "the probabilities are those after the constraint"
 
 
+@pytest.mark.parametrize(
+    ("regex", "allowed", "other"),
+    [
+        ("a.b", "a\nb", "ab"),
+        (r"\W", "é", "e"),
+        (r"\D", "٣", "3"),
+        (r"\S", "\x85", " "),
+        (r"\w+", "café", "-"),
+    ],
+)
+def test_a_regex_is_checked_as_the_engines_enforce_it(regex, allowed, other):
+    outputs = StructuredOutputs(regex=regex)
+    assert (outputs.violation(allowed), outputs.violation(other)) == ("", "no match of the regex")
+
+
 def test_constrained_samples_get_their_reference_recomputed():
     settings = {
         "name": "a",
