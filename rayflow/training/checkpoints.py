@@ -6,7 +6,6 @@ folder on this machine (`FolderStore`) or a cluster's storage.
 
 from __future__ import annotations
 
-import errno
 import json
 import os
 import re
@@ -19,14 +18,14 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Protocol
 
-from rayflow.errors import ArtifactError, StageError
+from rayflow.errors import StageError
 from rayflow.models.resolve import CHECKSUMS
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.files import FULL, sha256_of, storage_error, sync, sync_tree
 from rayflow.storage.paths import Place, delete, new_folder
 
 _ROOM = 1 << 20
-"""Bytes. A file that failed to be written, on a disk with less room than this, failed for that."""
+"""Bytes. A write failed for lack of room if its file cannot grow by this much."""
 _LONG_S = 60.0
 """A checkpoint that takes longer is saved less often."""
 SHAPE = "shape.json"
@@ -135,21 +134,26 @@ def committed_folder(folder: Place) -> Iterator[Path]:
         os.replace(partial, folder)
         sync(folder.parent)
     except Exception as error:
-        full = _no_room(error, folder.parent)
+        refusal = _system_error(error, partial)
         shutil.rmtree(partial, ignore_errors=True)
-        if full is None:
+        if refusal is None or refusal.errno not in FULL:
             raise
-        raise full from error
+        raise storage_error(refusal, folder) from error
 
 
-def _no_room(error: Exception, folder: Path) -> ArtifactError | None:
-    """The error to raise instead where the disk is full: torch and safetensors do not say so themselves."""
+def _system_error(error: Exception, partial: Path) -> OSError | None:
+    """What the system said to a failed write. Free space does not tell, since a quota may be used up."""
     if isinstance(error, OSError) and error.errno is not None:
-        return storage_error(error, folder) if error.errno in FULL else None
-    where = next(path for path in (folder, *folder.parents) if path.exists())
-    if shutil.disk_usage(where).free >= _ROOM:
-        return None
-    return storage_error(OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)), folder)
+        return error
+    if number := re.search(r"\(os error (\d+)\)", str(error)):  # safetensors and tokenizers
+        return OSError(int(number[1]), os.strerror(int(number[1])))
+    try:  # torch.save does not pass it on, so the write is tried again
+        largest = max(_files(partial), key=os.path.getsize, default=partial / "probe")
+        with largest.open("ab") as file:
+            file.write(os.urandom(_ROOM))
+    except OSError as refusal:
+        return refusal
+    return None
 
 
 def write_checksums(folder: Path, name: str = CHECKSUMS) -> None:

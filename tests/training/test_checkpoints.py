@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import resource
 import shutil
 from pathlib import Path
 
@@ -114,22 +115,32 @@ def test_a_folder_is_on_the_disk_before_it_takes_its_place(
     assert done[2:] == ["model.partial", "replace", tmp_path.name]
 
 
-def test_a_full_disk_is_a_sentence_and_leaves_the_old_folder(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_full_disk_is_a_sentence_and_leaves_the_old_folder(tmp_path: Path) -> None:
     folder = tmp_path / "model"
     with committed_folder(folder) as partial:
         (partial / "weights").write_text("old")
     with pytest.raises(ArtifactError, match="not enough disk space to write"), committed_folder(folder):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-    # torch and safetensors raise errors of their own: then the disk is asked.
     with pytest.raises(RuntimeError, match="write failed"), committed_folder(folder):
-        raise RuntimeError("PytorchStreamWriter: file write failed")
-    monkeypatch.setattr(checkpoints, "_ROOM", 1 << 62)
-    with pytest.raises(ArtifactError, match="not enough disk space to write"), committed_folder(folder):
         raise RuntimeError("PytorchStreamWriter: file write failed")
     assert [path.name for path in tmp_path.iterdir()] == ["model"]
     assert (folder / "weights").read_text() == "old"
+
+
+@pytest.mark.parametrize("library", ["torch", "safetensors"])
+def test_a_quota_is_a_sentence_although_the_disk_has_room(library: str, tmp_path: Path) -> None:
+    import torch
+    from safetensors.torch import save_file
+
+    write = torch.save if library == "torch" else save_file
+    store, limits = FolderStore(tmp_path, keep=1), resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (4 << 20, limits[1]))
+    try:
+        with pytest.raises(ArtifactError, match=r"to write .*step-00000001 \(File too large\)"):
+            store.save(1, lambda folder: write({"weights": torch.zeros(2 << 20)}, folder / "state"))
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    assert not list(tmp_path.iterdir())
 
 
 def test_checkpoints_of_another_runner_are_not_passed_over(tmp_path: Path) -> None:
