@@ -28,7 +28,13 @@ from rayflow.models.device_map import place
 from rayflow.models.downcast import default_dtype, warn_of_downcast
 from rayflow.models.loading import load_policy
 from rayflow.models.prefix_sharing import why_not_shared
-from rayflow.models.resolve import check_model_folder, context_of, loadable, tokenizer_source
+from rayflow.models.resolve import (
+    check_model_folder,
+    context_of,
+    loadable,
+    num_decoder_positions,
+    tokenizer_source,
+)
 from rayflow.runtime.activity import count_tokens
 from rayflow.runtime.hardware import computed_in, torch_dtype
 
@@ -151,6 +157,8 @@ class TransformersEngine:
                 Concerns this prompt only.
         """
         check_length(len(prompt_token_ids), sampling, self.max_model_len)
+        if sampling.max_tokens > (limit := num_decoder_positions(self._model.config)):
+            raise DataError(f"The model's decoder has {limit} positions. Lower sample.max_tokens to that.")
         request = _Request(prompt_token_ids, sampling.with_stop(self._responses.stop_strings), seed)
         self._waiting.append(request)
         # Not before the other coroutines that are ready have put their requests into the queue.

@@ -44,6 +44,13 @@ _CONTENT = (
     *("tokenizer_config.json", "special_tokens_map.json", "added_tokens.json", "merges.txt"),
     *_TEMPLATES,
 )
+_POSITIONS = (
+    "max_position_embeddings",
+    "max_encoder_position_embeddings",
+    "max_target_positions",
+    "max_seq_len",
+)
+"""The names of a limit on positions in transformers' language models."""
 _DEFAULT_CONTEXT = 4096
 """Attention with a bias needs memory in the square of the length: 40,000 tokens take 50 GB in t5-small."""
 CHECKSUMS = "checksums.json"
@@ -610,13 +617,26 @@ def context_of(config: Any, max_model_len: int | None = None) -> int:
     """The limit of a transformers configuration. A model without one, such as T5 or BLOOM, gets `max_model_len`."""
     text = config.get_text_config()
     has_attention = getattr(text, "num_attention_heads", None) is not None
-    own = num_positions(config) or getattr(text, "max_seq_len", None)
-    return own or max_model_len or (_DEFAULT_CONTEXT if has_attention else sys.maxsize)
+    return num_positions(config) or max_model_len or (_DEFAULT_CONTEXT if has_attention else sys.maxsize)
 
 
 def num_positions(config: Any) -> int | None:
-    """`max_position_embeddings` of a transformers configuration's language model; None where it has no limit."""
-    return getattr(config.get_text_config(), "max_position_embeddings", None)
+    """The smallest limit on an input in a transformers configuration's language model; None where it has none.
+
+    The encoder of an encoder-decoder may have a configuration of its own.
+    """
+    stacks = (config.get_text_config(), getattr(config, "encoder", None))
+    return min(filter(None, map(_positions_of, stacks)), default=None)
+
+
+def _positions_of(stack: Any) -> int | None:
+    limits = (getattr(stack, name, None) for name in _POSITIONS)
+    return next((limit for limit in limits if limit and limit > 0), None)  # XLNet writes -1 for none
+
+
+def num_decoder_positions(config: Any) -> int:
+    """The limit on a response alone, where an encoder-decoder such as LED has a lower one than on its input."""
+    return getattr(config, "max_decoder_position_embeddings", sys.maxsize)
 
 
 def model_digest(model: str) -> str:

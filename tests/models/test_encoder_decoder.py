@@ -21,7 +21,7 @@ from rayflow.errors import DataError
 from rayflow.models.chat.decoding import ResponseDecoder
 from rayflow.models.chat.template import prompt_token_ids, response_token_ids
 from rayflow.models.chat.text_loss import lost_characters
-from rayflow.models.resolve import load_tokenizer
+from rayflow.models.resolve import context_of, load_tokenizer
 from rayflow.training.memory import model_size
 from rayflow.training.pack import pack
 from rayflow.training.scorers import build_scorer
@@ -232,6 +232,44 @@ def test_one_long_document_fails_only_its_row(t5, tmp_path):
     output = rayflow.generate(t5, str(data), str(tmp_path / "out.jsonl"), settings, quiet=True)
     first, long, last = map(json.loads, output.read_text().splitlines())
     assert None not in (first["response"], last["response"]) and "context of 4096" in long["response_error"]
+
+
+def test_the_context_is_found_under_each_architectures_name():
+    stacks = transformers.BertConfig(max_position_embeddings=64), transformers.GPT2Config()
+    configs = (
+        transformers.LEDConfig(),
+        transformers.EncoderDecoderConfig.from_encoder_decoder_configs(*stacks),
+        transformers.MptConfig(),
+        transformers.XLNetConfig(),
+    )
+    assert [context_of(each) for each in configs] == [16384, 64, 2048, 4096]
+
+
+async def test_led_refuses_what_exceeds_the_positions_of_either_stack(t5, tmp_path):
+    names = ("layers", "attention_heads", "ffn_dim")
+    config = transformers.LEDConfig(
+        **{f"{side}_{name}": 2 for side in ("encoder", "decoder") for name in names},
+        vocab_size=len(tokenizer := load_tokenizer(t5)),
+        d_model=16,
+        attention_window=4,
+        max_encoder_position_embeddings=32,
+        max_decoder_position_embeddings=8,
+    )
+    transformers.LEDForConditionalGeneration(config).save_pretrained(tmp_path)
+    tokenizer.save_pretrained(tmp_path)
+    engine = TransformersEngine(TransformersEngine.Config())
+    engine.setup(str(tmp_path))
+
+    def ask(size, max_tokens):
+        sampling = SamplingOptions(num_candidates=1, max_tokens=max_tokens)
+        return engine.generate(np.full(size, 4, np.int32), sampling, 0)
+
+    with pytest.raises(DataError, match="32"):
+        await ask(40, 4)
+    with pytest.raises(DataError, match="decoder has 8 positions"):
+        await ask(4, 9)
+    assert len((await ask(24, 8)).responses) == 1
+    engine.close()
 
 
 def test_a_long_prompt_has_a_batch_of_its_own_and_its_lack_of_memory_is_a_data_error(t5, monkeypatch):
