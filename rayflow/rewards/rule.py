@@ -11,7 +11,9 @@ Row in: a prompt with its responses. Row out: one number per response, from a fu
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
@@ -19,17 +21,21 @@ import numpy as np
 from pydantic import Field, field_validator
 
 from rayflow.core.rows import Prompt
-from rayflow.errors import ConfigError, RewardError
+from rayflow.errors import ConfigError, RewardError, StageError
 from rayflow.models.resolve import load_tokenizer
 from rayflow.rewards.base import PointwiseOptions, reward_needs
 from rayflow.rewards.by_task import ByTaskReward
 from rayflow.rewards.functions.calls import LoadedFunction
 from rayflow.rewards.functions.columns import columns_read
 from rayflow.rewards.functions.parameters import COLUMN, ROW_NAMES, Parameter, ParameterError, Signature
-from rayflow.rewards.functions.process import FunctionProcess, open_function
+from rayflow.rewards.functions.process import FunctionProcess, FunctionTimeoutError, open_function
 from rayflow.rewards.functions.sampled import expects_reasoning, whole_message
 
 _SOURCES = ("response", "question", *ROW_NAMES)
+MAX_STALLS = 20
+"""Prompts in a row that may fail after a long wait. Waiting for `max_failed_fraction` of all could take days."""
+STALL_SECONDS = 2.0
+"""A failure that takes longer is a stall too, such as the timeout of the function's own HTTP client."""
 
 
 class RuleReward:
@@ -85,6 +91,8 @@ class RuleReward:
         self.tokenizer_model: str | None = None
         """Tokenizes the responses that come without token ids, if the function needs those."""
         self._loaded: tuple[LoadedFunction | FunctionProcess, Signature] | None = None
+        self._num_stalls = 0
+        self._last_scored: tuple[Prompt, Sequence[str]] | None = None
 
     @cached_property
     def columns(self) -> tuple[str, ...] | None:
@@ -134,7 +142,33 @@ class RuleReward:
 
         Raises:
             RewardError: see `check_row`; or the function raised, exited, hung, or returned no number.
+            StageError: it has stopped working altogether.
         """
+        start = time.monotonic()
+        try:
+            rewards = self._rewards(prompt, responses)
+        except RewardError as error:
+            if isinstance(error, FunctionTimeoutError) or time.monotonic() - start > STALL_SECONDS:
+                self._count_stall(error)
+            raise
+        self._num_stalls, self._last_scored = 0, (prompt, responses)
+        return rewards
+
+    def _count_stall(self, error: RewardError) -> None:
+        self._num_stalls += 1
+        if self._num_stalls < MAX_STALLS:
+            return
+        self._num_stalls = 0
+        if self._last_scored is not None:
+            with suppress(RewardError):  # if it still scores an earlier prompt, these rows are at fault
+                self._rewards(*self._last_scored)
+                return
+        raise StageError(
+            f"The reward failed on {MAX_STALLS} prompts in a row, each after a wait. The last error: {error}\n"
+            "Finished shards are kept. Fix what the function waits for, or raise timeout_s, and run again to resume."
+        ) from error
+
+    def _rewards(self, prompt: Prompt, responses: Sequence[str]) -> np.ndarray:
         function, signature = self._load()
         binding = signature.bind(prompt)
         token_ids = self._token_ids(responses, binding.needs_ids)

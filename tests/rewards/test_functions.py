@@ -10,13 +10,14 @@ import signal
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import numpy as np
 import pytest
 
 import rayflow
 from rayflow.core.rows import Prompt
-from rayflow.errors import ConfigError, DataError, RewardError
+from rayflow.errors import ConfigError, DataError, RewardError, StageError
 from rayflow.pipeline.score_row import close_rewards
 from rayflow.rewards.base import reward_needs
 from rayflow.rewards.functions import calls
@@ -162,6 +163,22 @@ def misbehaves(response):
     return 1.0 + BONUS
 
 
+LEAKED: list[str] = []
+
+
+def leaks(response):
+    if len(LEAKED) == 2:
+        raise MemoryError if response == "memory" else OSError("Too many open files")
+    LEAKED.append(response)
+    return 1.0
+
+
+def with_server(response, server):
+    if response == "hang" or not os.path.exists(server):
+        time.sleep(600)
+    return 1.0
+
+
 def weighted(response, weight):
     return weight
 
@@ -192,6 +209,45 @@ def test_a_function_that_ends_or_hangs_costs_only_its_row(response, message):
         reward.score(row(), ["fine", response])
     assert reward.score(row(), ["fine"]).tolist() == [1.0]
     reward.close()
+
+
+def outcomes(reward: RuleReward, prompt: Prompt, responses: list[str]) -> str:
+    """A "+" for each response that is scored, and a "-" for each that fails its row."""
+    signs = ""
+    for response in responses:
+        try:
+            reward.score(prompt, [response])
+            signs += "+"
+        except RewardError:
+            signs += "-"
+    return signs
+
+
+@pytest.mark.parametrize(("resource", "expected"), [("memory", "++-++-+"), ("files", "++---++")])
+def test_a_process_that_has_leaked_is_replaced(resource, expected):
+    with closing(rule("leaks")) as reward:
+        assert outcomes(reward, row(), [resource] * 7) == expected
+
+
+def test_a_function_that_keeps_hanging_stops_the_stage_unless_the_rows_are_at_fault(tmp_path, monkeypatch):
+    monkeypatch.setattr("rayflow.rewards.rule.MAX_STALLS", 2)
+    monkeypatch.setattr("rayflow.rewards.functions.process.SLICE_SECONDS", 0)
+    (server := tmp_path / "server").touch()
+    prompt = row(server=str(server))
+    with closing(rule("with_server", timeout_s=0.2)) as reward:
+        assert outcomes(reward, prompt, ["fine", "hang", "hang"]) == "+--"
+        server.unlink()
+        with pytest.raises(StageError, match="2 prompts in a row.*timeout_s=0.2"):
+            outcomes(reward, prompt, ["fine", "fine"])
+
+
+def test_only_failures_after_a_wait_stop_the_stage(monkeypatch):
+    reward = rule("misbehaves", in_process=True)
+    assert outcomes(reward, row(), ["exit"] * 25) == "-" * 25
+    monkeypatch.setattr("rayflow.rewards.rule.STALL_SECONDS", -1)
+    assert outcomes(reward, row(), ["exit"] * 19) == "-" * 19
+    with pytest.raises(StageError, match="20 prompts in a row"):
+        reward.score(row(), ["exit"])
 
 
 def test_a_slow_group_is_scored_in_several_messages(monkeypatch):

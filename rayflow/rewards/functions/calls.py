@@ -192,6 +192,8 @@ def serve(name: str, request: Request | None) -> dict[str, Any]:
         function = _loaded(name)
         return {"value": function.parameters() if request is None else function.rewards(request)}
     except RayflowError as error:
+        if isinstance(error.__cause__, MemoryError):
+            raise MemoryError from None  # the worker then replaces this process, which is still full
         own = next(kind for kind in type(error).__mro__ if kind.__module__ == errors.__name__)
         return {"error": own.__name__, "message": str(error)}
     finally:

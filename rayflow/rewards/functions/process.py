@@ -22,19 +22,24 @@ from rayflow.rewards.functions.columns import source_file
 from rayflow.runtime.forked_worker import ForkedWorker
 from rayflow.runtime.worker_process import WorkerCallError, WorkerProcess, WorkerTimeoutError
 
+MAX_ERRORS = 3
+"""Errors in a row after which a process that has worked is replaced: it may have leaked GPU memory or open files."""
+
 
 class FunctionTimeoutError(RewardError):
     """A call of the function exceeded `timeout_s`."""
 
 
 class FunctionProcess:
-    """`LoadedFunction` in a child process. A child that hangs or dies fails one prompt and is replaced."""
+    """`LoadedFunction` in a child process. A child that hangs, dies or runs out of memory is replaced."""
 
     def __init__(self, name: str, timeout_s: float | None, fork: bool) -> None:
         self.name, self._timeout_s, self._fork = name, timeout_s, fork
         worker = ForkedWorker if fork else WorkerProcess
         self._worker = worker(f"{calls.__name__}:serve", environment=os.environ)
         self._loaded_in: int | None = None
+        self._worked_in: int | None = None
+        self._num_errors = 0
 
     def parameters(self) -> list[tuple[str, str, bool]]:
         """Import the function, without a time limit, since its module may load a model.
@@ -57,7 +62,7 @@ class FunctionProcess:
         where = f"reward function '{self.name}' on prompt {request['prompt_id']}"
         seconds = None if self._timeout_s is None else self._timeout_s + SLICE_SECONDS
         try:
-            return list(value_of(self._worker.call(self.name, request, wall_seconds=seconds)))
+            reply = self._worker.call(self.name, request, wall_seconds=seconds)
         except WorkerTimeoutError:
             forked = " If it waits for threads of your script, set in_process: true." if self._fork else ""
             raise FunctionTimeoutError(
@@ -65,6 +70,13 @@ class FunctionProcess:
             ) from None
         except WorkerCallError as error:
             raise RewardError(f"{where}: its process {error}.") from None
+        if "error" not in reply:
+            self._worked_in, self._num_errors = self._worker.pid, 0
+        elif self._worked_in == self._worker.pid:
+            self._num_errors += 1
+            if self._num_errors == MAX_ERRORS:
+                self._worker.close()
+        return list(value_of(reply))
 
     def close(self) -> None:
         """End the child."""
