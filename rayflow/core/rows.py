@@ -37,6 +37,9 @@ class Message(TypedDict):
 SOURCE_COLUMN = "__source__"
 """The key of `Prompt.columns` that names the source of a mixture from which the row comes."""
 
+TYPED_COLUMN = "__typed__"
+"""The key of a CSV row's numbers and booleans, by column. The columns keep the text, which verifiers compare with."""
+
 ASKED_COLUMN = "__asked__"
 """The key of the question as a benchmark's template wrote it. A reward gets the dataset's own question."""
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from rayflow.core.rows import SOURCE_COLUMN, Prompt
+from rayflow.core.rows import SOURCE_COLUMN, TYPED_COLUMN, Prompt
 from rayflow.errors import RewardError
 from rayflow.models.chat.tool_use import tool_use_of
 
@@ -24,7 +24,9 @@ def verify_request(prompt: Prompt, response: str) -> dict[str, Any]:
         raise RewardError(
             "protocol nemo_gym cannot send tool calls. Use the reward 'tool_call' for rows with tools"
         )
-    columns = {name: value for name, value in prompt.columns.items() if name != SOURCE_COLUMN}
+    columns = {
+        name: value for name, value in prompt.columns.items() if name not in (SOURCE_COLUMN, TYPED_COLUMN)
+    }
     given = columns.get(PARAMETERS)
     turns = list(prompt.messages) if prompt.prompt is None else [{"role": "user", "content": prompt.prompt}]
     message = {

@@ -6,17 +6,18 @@ import base64
 import datetime
 import json
 import math
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
 import numpy as np
 
-from rayflow.core.rows import SOURCE_COLUMN, Example, Prompt
+from rayflow.core.rows import SOURCE_COLUMN, TYPED_COLUMN, Example, Prompt
 from rayflow.sources.base import WRONG_TYPE, RowError
 from rayflow.sources.columns.conversations import conversation, stored_as_text
 from rayflow.sources.columns.names import KNOWN, is_asked, is_empty, is_known, standard
+from rayflow.sources.files.csv_reader import SheetRow
 
 EXPORTED = "rayflow_metadata"
 """The column in which an export of groups keeps a row's metadata; it is read back as it stands."""
@@ -42,6 +43,7 @@ def metadata_of(
     *,
     source: str | None = None,
     from_table: bool = False,
+    omitted_roles: Collection[str] = (),
 ) -> str:
     """The row's columns as JSON text; "" where there are none.
 
@@ -51,6 +53,7 @@ def metadata_of(
         roles: what each column was read as (`Columns.read`); None where a plugin layout read the row.
         source: the value of `SOURCE_COLUMN`, if any.
         from_table: the row is from CSV or a spreadsheet, whose cells hold lists and objects as text.
+        omitted_roles: columns with these roles are left out.
 
     Raises:
         RowError: a value is nested too deeply, or metadata that was given is no JSON object.
@@ -63,8 +66,10 @@ def metadata_of(
         columns = {
             name: _parsed(name, value) if from_table or name in _STRUCTURED else value
             for name, value in row.items()
-            if not _is_stored(name, value, record, roles)
+            if not _is_stored(name, value, record, roles) and (roles or {}).get(name) not in omitted_roles
         }
+        if isinstance(row, SheetRow) and row.types and (typed := row.types.typed_cells(columns)):
+            columns[TYPED_COLUMN] = typed
     if source is not None:
         columns[SOURCE_COLUMN] = source
     return json_text(columns) if columns else ""

@@ -17,7 +17,7 @@ from typing import Any
 from rayflow.config import PromptSource, RunConfig
 from rayflow.config.refresh import RefreshConfig
 from rayflow.core.options import build
-from rayflow.core.rows import Prompt
+from rayflow.core.rows import TYPED_COLUMN, Prompt
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.chat.episode import episodes_of
 from rayflow.models.resolve import model_digest
@@ -162,6 +162,7 @@ def columns_digest(metadata: str, names: Sequence[str] | None) -> str:
     if not metadata or (names is not None and not names):
         return ""
     read = {name: value for name, value in json.loads(metadata).items() if names is None or name in names}
+    read.pop(TYPED_COLUMN, None)  # it repeats other columns, and depends on the file's other rows
     read = _without_nulls(read)
     return fingerprint(read) if read else ""
 

@@ -11,9 +11,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from rayflow.core.rows import SOURCE_COLUMN, Prompt
+from rayflow.core.rows import SOURCE_COLUMN, TYPED_COLUMN, Prompt
 from rayflow.errors import RewardError
 from rayflow.rewards.functions.calls import Request
+from rayflow.rewards.verifiers.gold import is_gold_column
 
 COLUMN = "column:"
 """In `arguments`, the prefix of a column's name."""
@@ -155,7 +156,7 @@ class Signature:
         Raises:
             ParameterError: a parameter is not understood, or could mean two things.
         """
-        columns = prompt.columns
+        columns = self._columns(prompt)
         response, asked, by_position = self._response_and_prompt(prompt, columns)
         values = {
             name: self._given(name, source, prompt, columns)
@@ -200,6 +201,17 @@ class Signature:
     def is_trls(self) -> bool:
         """Whether it has the signature of TRL."""
         return self._response in ("completions", TOKEN_IDS)
+
+    def _columns(self, prompt: Prompt) -> dict[str, Any]:
+        """The row's columns, with a CSV file's numbers and booleans.
+
+        A gold answer stays text, since a response is compared with it. Only TRL's functions expect its type.
+        """
+        columns = prompt.columns
+        for name, value in columns.pop(TYPED_COLUMN, {}).items():
+            if self.is_trls or not is_gold_column(name):
+                columns[name] = value
+        return columns
 
     def _needs_ids(self) -> bool | None:
         if not self.is_trls or TOKEN_IDS in self._arguments:

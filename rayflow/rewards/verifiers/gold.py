@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from rayflow.core.rows import SOURCE_COLUMN, Prompt
+from rayflow.core.rows import SOURCE_COLUMN, TYPED_COLUMN, Prompt
 from rayflow.errors import RewardError
 from rayflow.rewards.verifiers.base import ConclusiveOptions
 
@@ -47,6 +47,11 @@ class GoldOptions(ConclusiveOptions):
 def declared_columns(column: str | None, usual: Sequence[str]) -> tuple[str, ...]:
     """The metadata columns that `gold_values` reads."""
     return tuple(dict.fromkeys(path.partition(".")[0] for path in ([column] if column else usual)))
+
+
+def is_gold_column(name: str) -> bool:
+    """Whether a column has one of the usual names of a gold answer, in any case."""
+    return name in GOLD_COLUMNS or _standard(name) in GOLD_COLUMNS
 
 
 def gold_answers(prompt: Prompt, column: str | None) -> dict[str, Any]:
@@ -96,7 +101,7 @@ def listed_in_text(value: Any) -> list[str] | None:
 def _values(
     prompt: Prompt, columns: dict[str, Any], paths: Sequence[str], is_target_taken: bool
 ) -> dict[str, Any]:
-    present = [name for name in columns if name != SOURCE_COLUMN]
+    present = [name for name in columns if name not in (SOURCE_COLUMN, TYPED_COLUMN)]
     if prompt.target is not None and (is_target_taken or TARGET not in columns):
         columns = columns | {TARGET: prompt.target}
         present = list(dict.fromkeys([TARGET, *present]))

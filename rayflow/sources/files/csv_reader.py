@@ -11,26 +11,31 @@ import csv
 import re
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from itertools import chain, dropwhile, repeat
 from typing import Any, NamedTuple
 
 from rayflow.sources import limits
+from rayflow.sources.files.csv_types import ColumnTypes
 
 SEPARATORS = (",", ";", "\t", "|")
 _NONE = "\x1f"
 """Of a single column, whose texts may have commas that nobody has quoted: a sign that none of them has."""
 _FIRST_LINES = 100
 _FIRST_CHARACTERS = 16 << 20
+_TYPED_LINES, _TYPED_CHARACTERS = 10_000, 4 << 20
+"""The part of a file that decides its columns' types. `datasets` also takes the first 10,000 rows."""
 
 
 class SheetRow(dict[str, Any]):
     """A row of a CSV file or a spreadsheet, which also keeps its cells and their names as pandas reads them."""
 
-    __slots__ = ("cells", "is_empty", "names")
+    __slots__ = ("cells", "is_empty", "names", "types")
     cells: Sequence[Any]
     is_empty: bool
     names: list[str]
+    types: ColumnTypes | None  # a spreadsheet's cells have their own
 
     def as_written(self) -> dict[str, Any]:
         cells = chain(self.cells, repeat(""))
@@ -57,21 +62,29 @@ def table_rows(file: Iterable[str]) -> Iterator[dict[str, Any]]:
     """
     csv.field_size_limit(2**31 - 1)  # else a text of 128 KiB is an error
     lines = iter(file)
-    first = _first_lines(lines)
+    first = _first_lines(lines, _FIRST_LINES, _FIRST_CHARACTERS)
     if first and (said := first[0].lstrip("\ufeff").strip().strip('"')).startswith("sep=") and len(said) == 5:
         separator, first = said[4], first[1:]  # Excel's own line, which says it
         width = _width(first, separator)[1]
     else:
         separator, width = _separator(first)
+    first += _first_lines(lines, _TYPED_LINES, _TYPED_CHARACTERS)
     records = CsvRecords(chain(first, lines), separator)
-    return named_rows(csv.reader(records, delimiter=separator), width, lambda: f"line {records.line}")
+    types = ColumnTypes(_sample_rows(first, separator, width))
+    return named_rows(csv.reader(records, delimiter=separator), width, lambda: f"line {records.line}", types)
 
 
-def _first_lines(lines: Iterator[str]) -> list[str]:
-    """The lines that tell the separator; fewer where they are long. Blank lines before them tell nothing."""
+def _sample_rows(lines: Sequence[str], separator: str, width: int) -> Iterator[dict[str, Any]]:
+    records = CsvRecords(lines, separator, is_sample=True)
+    with suppress(csv.Error):  # it is raised, with its line, when that row is read
+        yield from named_rows(csv.reader(records, delimiter=separator), width)
+
+
+def _first_lines(lines: Iterator[str], num_lines: int, num_characters: int) -> list[str]:
+    """The next lines; fewer where they are long. Blank lines before them do not count."""
     first: list[str] = []
     filled = length = 0
-    while filled < _FIRST_LINES and length < _FIRST_CHARACTERS and (line := next(lines, None)) is not None:
+    while filled < num_lines and length < num_characters and (line := next(lines, None)) is not None:
         first.append(line)
         filled += bool(filled) or not line.isspace()
         length += len(line) if filled else 0
@@ -96,7 +109,10 @@ def _width(lines: Sequence[str], separator: str) -> tuple[float, int]:
 
 
 def named_rows(
-    rows: Iterable[Sequence[Any]], width: int, where: Callable[[], str] = lambda: "a row"
+    rows: Iterable[Sequence[Any]],
+    width: int,
+    where: Callable[[], str] = lambda: "a row",
+    types: ColumnTypes | None = None,
 ) -> Iterator[dict[str, Any]]:
     """Rows of cells under the names of the first one that is no title.
 
@@ -105,6 +121,7 @@ def named_rows(
         width: how many cells most rows have: a title stands alone above several columns, in the first one. (An index
             that pandas has written has no name, and the only other column may be beside it.)
         where: says which row was read last.
+        types: of a CSV file's columns.
 
     Raises:
         csv.Error: a row has more cells than the header, or different ones under one name.
@@ -131,7 +148,7 @@ def named_rows(
                     )
             named = zip(header, [*cells, *[""] * (len(header) - len(cells))], strict=False)
             row = SheetRow({name: None if cell == "" else cell for name, cell in named if name})
-            row.cells, row.names, row.is_empty = written, names, not num_filled
+            row.cells, row.names, row.is_empty, row.types = written, names, not num_filled, types
             yield row
         elif num_filled > 1 or (num_filled and (width == 1 or not str(cells[0]).strip())):
             header, names = [str(cell).strip() for cell in cells], _unique_names(cells)

@@ -149,9 +149,10 @@ class LogReader(RowReader):
 
         made = _example(found, context, episodes, has_tools(row.values))
         roles = found.columns.read
-        columns = {name: value for name, value in row.raw.items() if roles.get(name) not in _NOT_METADATA}
         bare = replace(made, metadata="") if made.metadata else made
-        metadata = metadata_of(columns, bare, roles, source=self._source.task, from_table=from_table)
+        metadata = metadata_of(
+            row.raw, bare, roles, source=self._source.task, from_table=from_table, omitted_roles=_NOT_METADATA
+        )
         if made.metadata:
             metadata = json_text(json.loads(metadata or "{}") | made.columns)
         return self._taken(replace(made, metadata=with_episodes(metadata, episodes)))
