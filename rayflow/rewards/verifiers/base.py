@@ -7,6 +7,7 @@ the machine is at fault     no sandbox, no package: any other `RayflowError`, an
 
 from __future__ import annotations
 
+import string
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Any, Generic, Literal, NamedTuple, TypeVar
@@ -14,6 +15,7 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar
 import numpy as np
 
 from rayflow.core.rows import Prompt
+from rayflow.core.text import split_words
 from rayflow.rewards.base import Explained, PointwiseOptions
 from rayflow.rewards.guards import OptionalGuards
 
@@ -32,6 +34,9 @@ WRONG = Verdict(0.0, "wrong answer")
 NO_ANSWER = Verdict(0.0, "no answer found")
 EMPTY = Verdict(0.0, "empty")
 TRUNCATED = Verdict(0.0, "truncated")
+COPIED = Verdict(0.0, "copies the prompt")
+MIN_ECHO_WORDS = 3
+"""A shorter prompt, such as "Good morning" or "x + y", may well be its own answer."""
 
 
 class VerifierOptions(PointwiseOptions):
@@ -88,6 +93,10 @@ class Verifier(ABC, Generic[Gold]):
         """Raise `RewardError` for a row that no response could get right."""
         self.gold(prompt)
 
+    def is_copy(self, prompt: Prompt, response: str) -> bool:
+        """Whether a response passes only by repeating the prompt. By default it may: a text may need no correction."""
+        return False
+
     def explain(self, prompt: Prompt, responses: Sequence[str], cut: np.ndarray | None = None) -> Explained:
         """The rewards of one prompt's candidates, with their reasons."""
         gold = self.gold(prompt)
@@ -97,6 +106,7 @@ class Verifier(ABC, Generic[Gold]):
             dict.fromkeys(text for text, is_truncated in pairs if text.strip() and not is_truncated)
         )
         by_text = dict(zip(distinct, self.verify(gold, distinct) if distinct else (), strict=True))
+        by_text |= {text: COPIED for text in distinct if by_text[text].reward and self.is_copy(prompt, text)}
         verdicts = [TRUNCATED if is_truncated else by_text.get(text, EMPTY) for text, is_truncated in pairs]
         return Explained(
             np.array([verdict.reward for verdict in verdicts], np.float64),
@@ -106,3 +116,15 @@ class Verifier(ABC, Generic[Gold]):
     def score(self, prompt: Prompt, responses: Sequence[str], cut: np.ndarray | None = None) -> np.ndarray:
         """Rewards of one prompt's candidates: [n] float64 in [0, 1]."""
         return self.explain(prompt, responses, cut).rewards
+
+
+def is_echo(prompt: Prompt, response: str) -> bool:
+    """Whether a response has the question's words and no others, in any case and punctuation."""
+    asked = split_words(prompt.question)
+    num_words = sum(word.isalpha() and (len(word) > 1 or not word.isascii()) for word in asked)
+    return num_words >= MIN_ECHO_WORDS and split_words(response) in (asked, ["answer", *asked])
+
+
+def is_blank(response: str) -> bool:
+    """Whether a response has nothing but punctuation."""
+    return not response.strip(string.punctuation + string.whitespace)

@@ -11,7 +11,7 @@ from pydantic import Field
 from rayflow.core.rows import ASKED_COLUMN, OPTION_COLUMNS, Prompt
 from rayflow.core.text import ATTACHED, with_spaces
 from rayflow.errors import RewardError
-from rayflow.rewards.verifiers.base import NO_ANSWER, RIGHT, WRONG, Verdict, Verifier
+from rayflow.rewards.verifiers.base import NO_ANSWER, RIGHT, WRONG, Verdict, Verifier, is_echo
 from rayflow.rewards.verifiers.gold import (
     GOLD_COLUMNS,
     GoldOptions,
@@ -24,11 +24,11 @@ from rayflow.rewards.verifiers.markers import (
     MAX_ANSWER_CHARACTERS,
     NEGATION,
     SEVERAL,
+    answer_text,
     boxes,
     last_boxes,
     marked_phrases,
     sentences,
-    without_reasoning,
 )
 
 _DECORATION = re.compile(r"\\[()\[\]]|\\[a-zA-Z]+|[\\*_`${}\"“”]")
@@ -41,6 +41,8 @@ _LETTER = re.compile(
 _ALTERNATIVE = re.compile(
     r"(?:[,/&或和]|或者|\bor|\band)(?: maybe| perhaps| possibly| option)? ?\(?([A-Z])\b(?!['’])(?! [a-z])"
 )
+_OR_LETTER = re.compile(r",? ?(?<!\b[A-Z] )\bor \(?([A-Z])\)?[.?]?$")
+_LABEL = re.compile(r"\(?\b([A-Z])[.):](?!\w)")
 _COMBINED_OPTION = re.compile(
     r"\(?([A-Z])(?:[.):,]*[ (-]+(?i:both|either|neither|only)(?: options?)? \(?[A-Z]\)?|[.):] [A-Z])"
     r"(?:,? (?:and|or|nor|&)|,) \(?[A-Z]\b"
@@ -91,7 +93,7 @@ class ChoiceVerifier(Verifier[str]):
             index = int(text) - self.options.first_index
             found = {letters[index]} if 0 <= index < len(letters) else set()
         else:
-            found = self._chosen(text) if isinstance(value, str) else set()
+            found = chosen_letters(text, letters) if isinstance(value, str) else set()
         if len(found) != 1:
             raise RewardError(
                 f"the gold answer {value!r:.80} in '{name}' is not one of the letters {letters}. "
@@ -107,58 +109,84 @@ class ChoiceVerifier(Verifier[str]):
         """The right letter as a response."""
         return f"The answer is ({self.gold(prompt)})."
 
+    def is_copy(self, prompt: Prompt, response: str) -> bool:
+        return is_echo(prompt, response)
+
     def verify(self, gold: str, responses: Sequence[str]) -> list[Verdict]:
         """One verdict for each response."""
-        chosen = (self._chosen(without_reasoning(response)) for response in responses)
+        chosen = (chosen_letters(answer_text(response), self.options.letters) for response in responses)
         return [
             RIGHT if found == {gold} else SEVERAL if len(found) > 1 else WRONG if found else NO_ANSWER
             for found in chosen
         ]
 
-    def _chosen(self, text: str) -> set[str]:
-        """The letters after the last marker; else the letter that opens the text; else the last sentence's."""
-        text = with_spaces(text)
-        boxed = boxes(text)
-        for marked in marked_phrases(text):
-            if boxed and marked.start < boxed[-1].end:
-                break
-            phrase = _plain(sentences(marked.text or "")[0])
-            if found := self._letters(phrase):
-                return found
-            if not boxed and NEGATION.search(phrase):
-                return set()
-        if boxed:
-            return set().union(*(self._letters(_plain(part)) for part in last_boxes(text, boxed)))
-        text = _DECORATION.sub("", text).strip()
-        if not text:
-            return set()
-        if _OPTION_LINE.match(text) or _ALONE.fullmatch(text):
-            first_line = text.partition("\n")[0][:MAX_ANSWER_CHARACTERS]
-            first = self._letters(first_line)
-            return first and first | (set(_OPTION_LINE.findall(text)) & set(self.options.letters))
-        last = sentences(text[-MAX_ANSWER_CHARACTERS:])[-1]
-        is_bare = not re.search(r"\w\w", re.sub(r"\b(?:or|and)\b", "", last))
-        # The last line of an echoed list of options is no choice.
-        labels = "".join(_OPTION_LINE.findall(text)[-2:])
-        ends_a_list = _OPTION_LINE.match(last) and len(labels) == 2 and labels in self.options.letters
-        is_choice = (is_bare and not ends_a_list) or _COMMITMENT.search(last)
-        return self._letters(last) if is_choice and not last.endswith("?") else set()
 
-    def _letters(self, phrase: str) -> set[str]:
-        """The letters that a phrase chooses. The option's own text may follow its letter."""
-        if alone := _ALONE.fullmatch(phrase) or _COMBINED_OPTION.match(phrase):
-            found = {alone[1]}
-        elif label := _OPTION_LINE.match(phrase):
-            rest = phrase[label.end(1) + 1 :]
-            if re.match(r" is (?:not|wrong|incorrect)", rest):
-                return set()
-            found = {label[1], *re.findall(r"\b([A-Z])\)", rest), *_ALTERNATIVE.findall(rest[:16])}
-        else:
-            phrase = _JUSTIFICATION.split(phrase)[0]
-            if NEGATION.search(phrase):
-                return set()
-            found = {match[match.lastindex or 0] for match in _LETTER.finditer(phrase.replace("/", " / "))}
-        return {letter.upper() for letter in found} & set(self.options.letters)
+def chosen_letters(text: str, letters: str) -> set[str]:
+    """The letters after the last marker; else the letter that opens the text; else the last sentence's."""
+    text = with_spaces(text)
+    boxed = boxes(text)
+    for marked in marked_phrases(text):
+        if boxed and marked.start < boxed[-1].end:
+            break
+        phrase = _plain(sentences(marked.text or "")[0])
+        if found := _letters(phrase, letters):
+            return found | _listed_after(text[marked.end :], letters)
+        if not boxed and NEGATION.search(phrase):
+            return set()
+    if boxed:
+        found = set().union(*(_letters(_plain(part), letters) for part in last_boxes(text, boxed)))
+        alternative = _OR_LETTER.match(_plain(text[boxed[-1].end :][:80]))
+        return found | {alternative[1]} if found and alternative else found
+    text = _DECORATION.sub("", text).strip()
+    if not text:
+        return set()
+    if _OPTION_LINE.match(text) or _ALONE.fullmatch(text):
+        first_line = text.partition("\n")[0][:MAX_ANSWER_CHARACTERS]
+        first = _letters(first_line, letters)
+        return first and first | (set(_OPTION_LINE.findall(text)) & set(letters)) | _listed_after(
+            text, letters
+        )
+    *earlier, last = sentences(text[-MAX_ANSWER_CHARACTERS:])
+    is_bare = not re.search(r"\w\w", re.sub(r"\b(?:or|and)\b", "", last))
+    # The last line of an echoed list of options is no choice.
+    labels = "".join(_OPTION_LINE.findall(text)[-2:])
+    ends_a_list = _OPTION_LINE.match(last) and len(labels) == 2 and labels in letters
+    is_choice = (is_bare and not ends_a_list) or _COMMITMENT.search(last)
+    if not is_choice or last.endswith("?"):
+        return set()
+    # "A is correct. B is correct." chooses both.
+    alike = (each for each in earlier[-1:] if _LETTER.sub("", each) == _LETTER.sub("", last) and not is_bare)
+    return set().union(*(_letters(each, letters) for each in (*alike, last)))
+
+
+def _listed_after(text: str, letters: str) -> set[str]:
+    """The letters of a list of options with which a text begins: three on its first line, or two on its first lines."""
+    lines = _DECORATION.sub("", text[:MAX_ANSWER_CHARACTERS]).lstrip(": \n").split("\n")[:2]
+    if any(map(NEGATION.search, lines[1:])):  # it explains why the others are wrong
+        lines.pop()
+    below = "".join(_OPTION_LINE.findall("\n".join(lines)))
+    if len(below) == 2 and below in letters:
+        return set(below)
+    beside = "".join(_LABEL.findall(lines[0]))
+    return set(beside) if len(beside) > 2 and beside in letters and _LABEL.match(lines[0]) else set()
+
+
+def _letters(phrase: str, letters: str) -> set[str]:
+    """The letters that a phrase chooses. The option's own text may follow its letter."""
+    if alone := _ALONE.fullmatch(phrase) or _COMBINED_OPTION.match(phrase):
+        found = {alone[1]}
+    elif label := _OPTION_LINE.match(phrase):
+        rest = phrase[label.end(1) + 1 :]
+        if re.match(r" is (?:not|wrong|incorrect)", rest):
+            return set()
+        found = {label[1], *re.findall(r"\b([A-Z])\)", rest), *_ALTERNATIVE.findall(rest[:16])}
+        found.update(_OR_LETTER.findall(rest))
+    else:
+        phrase = _JUSTIFICATION.split(phrase)[0]
+        if NEGATION.search(phrase):
+            return set()
+        found = {match[match.lastindex or 0] for match in _LETTER.finditer(phrase.replace("/", " / "))}
+    return {letter.upper() for letter in found} & set(letters)
 
 
 def _check_options(prompt: Prompt) -> None:

@@ -168,10 +168,12 @@ class CodeVerifier(Verifier[FunctionTests | StdioTests]):
             is_vacuous = not any(expected.strip() for _, expected in tests.cases)
         else:
             # With every name defined, tests that never call the response pass, and so do those that swallow errors.
-            stubs = "".join(
-                f"def {name}(*args, **kwargs): raise NotImplementedError\n" for name in tests.names
-            )
-            is_vacuous = self._run_functions(tests, [stubs])[stubs].verdict == RIGHT
+            # Tests that call it and assert nothing pass for a function that only returns.
+            stubs = [
+                "".join(f"def {name}(*args, **kwargs): {body}\n" for name in tests.names)
+                for body in ("raise NotImplementedError", "pass")
+            ]
+            is_vacuous = any(each.verdict == RIGHT for each in self._run_functions(tests, stubs).values())
         if is_vacuous:
             raise RewardError(f"the tests in column '{tests.column}' pass without any code that works")
         if len(self._checked) >= MAX_CHECKED_ROWS:

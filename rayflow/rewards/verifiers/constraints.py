@@ -12,11 +12,14 @@ from typing import Any, NamedTuple, get_type_hints
 from pydantic import BaseModel, ValidationError, create_model
 
 from rayflow.core.rows import Prompt
+from rayflow.core.text import split_words
 from rayflow.errors import RewardError
 from rayflow.rewards import guards
-from rayflow.rewards.verifiers.base import RIGHT, Verdict, Verifier, VerifierOptions
+from rayflow.rewards.verifiers.base import EMPTY, RIGHT, Verdict, Verifier, VerifierOptions, is_blank, is_echo
 from rayflow.rewards.verifiers.ifeval import CHECKS
 
+_DICTATED = ("keyword", "first_word", "end_phrase", "postscript_marker", "section_spliter")
+"""Arguments whose text a response must contain, like its `keywords`."""
 _WAIVERS = {
     "detectable_format:constrained_response": {guards.TOO_SHORT, guards.COPIED, guards.OFF_TOPIC},
     "language:response_language": {guards.OFF_TOPIC},
@@ -85,11 +88,26 @@ class ConstraintsVerifier(Verifier[list[Constraint]]):
         return [self._verdict(gold, response) for response in responses]
 
     def _verdict(self, constraints: list[Constraint], response: str) -> Verdict:
+        if is_blank(response):  # "." has no comma, no forbidden word, and fewer words than any limit
+            return EMPTY
         unmet = [each.name for each in constraints if not each.is_met(response)]
         if not unmet:
             return RIGHT
         fraction = (len(constraints) - len(unmet)) / len(constraints)
         return Verdict(0.0 if self.options.all_or_nothing else fraction, f"not met: {unmet[0]}")
+
+    def is_copy(self, prompt: Prompt, response: str) -> bool:
+        """The whole prompt, its request or its keywords: each meets many constraints, and answers nothing."""
+        words = set(split_words(response))
+        if not words or not words <= {"answer", *split_words(prompt.question)}:
+            return False
+        dictated: set[str] = set()
+        for _, arguments in self.gold(prompt):
+            if split_words(arguments.get("prompt_to_repeat", "")) == split_words(response):
+                return True
+            for text in (*arguments.get("keywords", ()), *(arguments.get(name, "") for name in _DICTATED)):
+                dictated.update(split_words(text))
+        return words <= dictated or is_echo(prompt, response)
 
     def waived_guards(self, prompt: Prompt) -> set[str]:
         """The guards that contradict the row's constraints."""

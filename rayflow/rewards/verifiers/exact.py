@@ -19,7 +19,7 @@ from rayflow.rewards.verifiers.gold import (
     gold_answers,
     listed_in_text,
 )
-from rayflow.rewards.verifiers.markers import last_marked, without_reasoning
+from rayflow.rewards.verifiers.markers import answer_text, last_marked, without_reasoning
 
 
 class ExactVerifier(Verifier[frozenset[str]]):
@@ -107,7 +107,7 @@ class ExactVerifier(Verifier[frozenset[str]]):
     def _verdict(self, gold: frozenset[str], text: str) -> Verdict:
         spellings = [text]
         if self.options.extraction == "marked":
-            marked = last_marked(text) or ""
+            marked = last_marked(answer_text(text)) or ""
             # The full stop and the emphasis may belong to the sentence around the answer.
             spellings = [
                 marked,

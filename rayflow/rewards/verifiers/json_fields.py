@@ -76,7 +76,7 @@ class JsonFieldsVerifier(Verifier[Any]):
     def _verdict(self, wanted: Counter[Any], text: str) -> Verdict:
         fenced = _FENCE.fullmatch(text)
         try:
-            parsed = json.loads(fenced[1] if fenced else text)
+            parsed = json.loads(fenced[1] if fenced else text, object_pairs_hook=_without_duplicates)
             found = Counter(self._fields(parsed))
         except (ValueError, RecursionError):
             return NOT_JSON
@@ -99,6 +99,13 @@ class JsonFieldsVerifier(Verifier[Any]):
             yield path, " ".join((value.casefold() if self.options.ignore_case else value).split())
         elif value is not None:
             yield path, value, isinstance(value, bool)  # Python has True == 1
+
+
+def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """A repeated key offers several values, and parsers differ in which one they take."""
+    if len(fields := dict(pairs)) < len(pairs):
+        raise ValueError("a key is repeated")
+    return fields
 
 
 def json_object(value: Any) -> Any:

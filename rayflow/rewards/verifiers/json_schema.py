@@ -12,7 +12,7 @@ from pydantic import Field, JsonValue, model_validator
 
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, RewardError
-from rayflow.rewards.verifiers.base import Verdict, Verifier
+from rayflow.rewards.verifiers.base import COPIED, Verdict, Verifier
 from rayflow.rewards.verifiers.gold import GoldOptions, declared_columns, gold_values
 from rayflow.rewards.verifiers.limited import LimitedCheck, installed_version
 
@@ -89,7 +89,7 @@ class JsonSchemaVerifier(Verifier[str]):
             schema = json.loads(value) if isinstance(value, str) else value
         except (ValueError, RecursionError) as error:
             raise RewardError(f"the schema in '{name}' is not JSON: {error}") from error
-        text = json.dumps(schema)
+        text = _schema_text(schema)
         if problem := self._problem(text) if isinstance(schema, dict) else "it is not a JSON object":
             raise RewardError(f"the schema in '{name}' cannot be used: {problem}")
         return text
@@ -101,10 +101,11 @@ class JsonSchemaVerifier(Verifier[str]):
 
     def verify(self, gold: str, responses: Sequence[str]) -> list[Verdict]:
         """One verdict for each response."""
-        return [self._library.verdict(gold, self._json_text(response)) for response in responses]
+        texts = map(self._json_text, responses)
+        return [COPIED if _is_schema(text, gold) else self._library.verdict(gold, text) for text in texts]
 
     def _configured_schema(self) -> str:
-        text = json.dumps(self.options.schema)
+        text = _schema_text(self.options.schema)
         if problem := self._problem(text):
             raise ConfigError(f"The 'schema' of the reward 'json_schema' cannot be used: {problem}.")
         return text
@@ -120,3 +121,19 @@ class JsonSchemaVerifier(Verifier[str]):
         text = response[reasoning.end() if reasoning else 0 :].strip()
         fenced = _FENCE.fullmatch(text) if self.options.code_fence else None
         return fenced[1] if fenced else text
+
+
+def _schema_text(schema: Any) -> str:
+    """A schema with `properties` or `items` means an object or a list. Without a `type`, any number would pass it."""
+    for keyword, implied in (("properties", "object"), ("required", "object"), ("items", "array")):
+        if isinstance(schema, dict) and keyword in schema:
+            return json.dumps({"type": implied} | schema)
+    return json.dumps(schema)
+
+
+def _is_schema(text: str, schema: str) -> bool:
+    """A schema that requires no key is valid under itself, and the prompt often shows it."""
+    try:
+        return bool(json.loads(_schema_text(json.loads(text))) == json.loads(schema))
+    except (ValueError, RecursionError):
+        return False

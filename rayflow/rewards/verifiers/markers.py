@@ -33,6 +33,12 @@ _NEGATED_BOX = re.compile(
     r"(?:\bnot|\bnicht|\bpas|不是|不等于|n['’]t(?: be)?|\\neq?)(?: be| equal to)?[\s$*]*(?:\\[(\[])?\s*$",
     re.I,
 )
+_AFTERTHOUGHT = re.compile(
+    r"[.,;]?\s(?:or|(?:but|because|although|though) it (?:could|might|may)(?: also)? be|alternatively|maybe|perhaps)"
+    r"[, ]{1,2}(?:(?:maybe|perhaps|possibly|even) ){0,2}(?=[^\s.]{1,40}(?:\.\d+)?(?: too)?[.?]?$)",
+    re.I | re.M,
+)
+_ONLY_AN_ANSWER = re.compile(r"[\s*:]*(\S{1,40}?)[\s*]*(?:</answer>)?[\s*.,;]*(?:or )?(?:the )?", re.I)
 _BOX = re.compile(r"\\(?:boxed|fbox|framebox)(?![a-zA-Z])\s*")
 _BRACE = re.compile(r"\\.|[{}]", re.S)
 _UNBRACED = re.compile(r"[^$\s]+")
@@ -64,6 +70,11 @@ class Marked(NamedTuple):
 def without_reasoning(response: str) -> str:
     """The part of a response after its `<think>` block; nothing if the block never ends."""
     return response.rpartition("</think>")[2].partition("<think>")[0]
+
+
+def answer_text(response: str) -> str:
+    """The response without its reasoning. An afterthought joins the answer before it: "5. Or maybe 6" is "5 or 6"."""
+    return _AFTERTHOUGHT.sub(" or ", without_reasoning(response))
 
 
 def boxes(text: str) -> list[Marked]:
@@ -113,7 +124,9 @@ def closing_brace(text: str, opening: int) -> int | None:
 
 def marked_phrases(text: str) -> Iterator[Marked]:
     """The line that follows each marker other than a box, the last one first."""
-    for match in reversed(list(_MARKER.finditer(text))[-MAX_MARKERS:]):
+    markers = list(_MARKER.finditer(text))[-MAX_MARKERS:]
+    while markers:
+        match = markers.pop()
         rest = text[match.end() : match.end() + MAX_ANSWER_CHARACTERS]
         if match["tag"]:
             content, closed, _ = rest.partition("</answer>")
@@ -123,14 +136,26 @@ def marked_phrases(text: str) -> Iterator[Marked]:
             # Before the last line, "A:" labels an item and "#### Step 1" is a Markdown heading.
             if later.strip() and (match["letter"] or (match["hashes"] and _HEADING.search(phrase))):
                 continue
-        if phrase.strip():
-            yield Marked(match.start(), match.end(), phrase.strip())
+        if phrase := phrase.strip():
+            rival = _rival(text, markers[-1], match) if markers else ""
+            is_listed = rival and rival.casefold() != phrase.strip("*.").casefold()
+            yield Marked(match.start(), match.end(), f"{rival} or {phrase}" if is_listed else phrase)
+
+
+def _rival(text: str, earlier: re.Match[str], later: re.Match[str]) -> str:
+    """The 4 of "Answer: 4 Answer: 5". With other words between them, the later answer is a correction."""
+    if earlier[0].casefold() != later[0].casefold() or later.start() - earlier.end() > 80:
+        return ""
+    between = _ONLY_AN_ANSWER.fullmatch(text, earlier.end(), later.start())
+    return between[1] if between and re.search(r"\w", between[1]) else ""
 
 
 def last_marked(text: str) -> str | None:
-    """The text of the last box or marker."""
-    found = [*boxes(text)[-1:], *list(marked_phrases(text))[:1]]
-    return max(found, key=lambda marked: marked.start).text if found else None
+    """The text of the last box or marker. Boxes that are listed together are one text, with "or" between them."""
+    boxed, phrase = boxes(text), next(marked_phrases(text), None)
+    if phrase and not (boxed and boxed[-1].start > phrase.start):
+        return phrase.text
+    return " or ".join(dict.fromkeys(last_boxes(text, boxed))) if boxed else None
 
 
 def join_display_math(text: str) -> str:

@@ -16,7 +16,8 @@ from pydantic import Field
 
 from rayflow.core.rows import Prompt
 from rayflow.errors import RewardError
-from rayflow.rewards.verifiers.base import NO_ANSWER, RIGHT, WRONG, Verdict, Verifier
+from rayflow.rewards.verifiers.base import COPIED, NO_ANSWER, RIGHT, WRONG, Verdict, Verifier, is_echo
+from rayflow.rewards.verifiers.choice import chosen_letters
 from rayflow.rewards.verifiers.gold import (
     GOLD_COLUMNS,
     GoldOptions,
@@ -26,7 +27,7 @@ from rayflow.rewards.verifiers.gold import (
     listed_in_text,
 )
 from rayflow.rewards.verifiers.limited import LimitedCheck, installed_version
-from rayflow.rewards.verifiers.markers import MAX_ANSWER_CHARACTERS, SEVERAL
+from rayflow.rewards.verifiers.markers import MAX_ANSWER_CHARACTERS, SEVERAL, answer_text
 from rayflow.rewards.verifiers.math_cells import (
     DecimalSeparator,
     cell_problem,
@@ -40,6 +41,7 @@ from rayflow.rewards.verifiers.math_extraction import (
     Extraction,
     find_answer,
 )
+from rayflow.rewards.verifiers.math_form import is_copied, is_unevaluated
 from rayflow.rewards.verifiers.math_notation import (
     SCALES,
     Number,
@@ -54,6 +56,7 @@ from rayflow.rewards.verifiers.math_notation import (
 )
 
 WRONG_UNIT = Verdict(0.0, "wrong unit")
+UNEVALUATED = Verdict(0.0, "not evaluated")
 
 _LETTER = re.compile(r"\(([A-Z])\)|([A-Z])")
 _LABELLED_OPTION = re.compile(r"(?:\\text\w*\{ ?)?\(([A-Z])\)(?!.*\([A-Z]\))")
@@ -172,6 +175,9 @@ class MathVerifier(Verifier[MathGold]):
         """The gold answer as a response."""
         return f"\\boxed{{{self._gold_answer(prompt)[1]}}}"
 
+    def is_copy(self, prompt: Prompt, response: str) -> bool:
+        return is_echo(prompt, response)
+
     def verify(self, gold: MathGold, responses: Sequence[str]) -> list[Verdict]:
         """One verdict for each response. Responses with the same final answer share one comparison."""
         if self.options.decimal_separator != ",":
@@ -186,6 +192,11 @@ class MathVerifier(Verifier[MathGold]):
     def _verdicts(self, gold: MathGold, responses: Sequence[str]) -> list[Verdict]:
         answers = [find_answer(response, self.options.extraction, gold.question) for response in responses]
         verdicts = {answer: self._verdict(gold, answer) for answer in dict.fromkeys(answers)}
+        if _letter(gold.quantity):
+            return [
+                SEVERAL if len(chosen_letters(answer_text(response), "ABCDEFGHIJ")) > 1 else verdicts[answer]
+                for response, answer in zip(responses, answers, strict=True)
+            ]
         return [verdicts[answer] for answer in answers]
 
     def _joined(self, parts: Answer) -> str:
@@ -195,13 +206,20 @@ class MathVerifier(Verifier[MathGold]):
 
     def _verdict(self, gold: MathGold, answer: Answer) -> Verdict:
         if len(answer) < 2:
-            return self._compare(gold, answer[0]) if answer else NO_ANSWER
+            return self._finished(gold, answer[0]) if answer else NO_ANSWER
         if all(self._compare(gold, part).reward for part in answer):
-            return RIGHT
+            return max(self._finished(gold, part) for part in answer)
         is_list = re.search(r"[,;]|\\pm|\b(?:and|or)\b", gold.quantity.formula) is not None
         if not is_list or read_number(gold.quantity.formula):
             return SEVERAL
-        return self._compare(gold, ", ".join(answer)[:MAX_ANSWER_CHARACTERS])
+        return self._finished(gold, ", ".join(answer)[:MAX_ANSWER_CHARACTERS])
+
+    def _finished(self, gold: MathGold, answer: str) -> Verdict:
+        """An equal answer is right if it is worked out, at least on one side: "1024 = 2^{10}"."""
+        if (verdict := self._compare(gold, answer)) != RIGHT or (verdict := _form(gold, answer)) == RIGHT:
+            return verdict
+        first = re.split(r"=|\\approx", answer)[0]
+        return RIGHT if self._compare(gold, first) == _form(gold, first) == RIGHT else verdict
 
     def _compare(self, gold: MathGold, answer: str) -> Verdict:
         expected, given = gold.quantity, read_quantity(answer)
@@ -292,6 +310,19 @@ class MathVerifier(Verifier[MathGold]):
             [rf"\frac{{{each}}}{{{parts[0]}}}" for each in parts[1:]] for parts in (expected, given)
         )
         return self._compare_in_order(gold, first, second)
+
+
+def _form(gold: MathGold, answer: str) -> Verdict:
+    """The verdict on an answer that equals the gold answer."""
+    if _letter(gold.quantity) or _is_text(gold.quantity):
+        return RIGHT
+    expected = gold.quantity.formula
+    if "=" not in expected or _ASSIGNMENT.fullmatch(expected):  # of any other equation, both sides count
+        expected, answer = _result(expected), _result(answer)
+    given = read_quantity(answer).formula
+    if is_unevaluated(expected, given, gold.question):
+        return UNEVALUATED
+    return COPIED if is_copied(expected, given, gold.question) else RIGHT
 
 
 def _listed(answer: str) -> str:

@@ -15,12 +15,12 @@ from rayflow.rewards.verifiers.markers import (
     MAX_ANSWER_CHARACTERS,
     NEGATION,
     Marked,
+    answer_text,
     boxes,
     join_display_math,
     last_boxes,
     marked_phrases,
     sentences,
-    without_reasoning,
 )
 from rayflow.rewards.verifiers.math_notation import SCALES, UNITS, has_prose, plain_characters
 
@@ -49,14 +49,15 @@ _VALUE = re.compile(
 _CALCULATOR_NOTE = re.compile(r"<<[^<>]{0,200}>>")
 _EMPHASIS = re.compile(r"(?<![\w)])\*\*|\*\*(?![\w(])|`|__")
 _OR_NUMBER = re.compile(
-    rf"(?:\\[)\]]|[\s$,(])*or (?:maybe |perhaps |possibly )?({_NUMBER}(?:/\d+)?(?:\\?%)?)"
+    rf"(?:\\[)\]]|[\s$,(])*(?:or (?:maybe |perhaps |possibly )?|(?<=, )(?=\d+(?:,|\.?$)))"
+    rf"({_NUMBER}(?:/\d+)?(?:\\?%)?)"
 )
 _JUSTIFICATION = re.compile(
     r",? \(?\b(?:because|since|which|as|but|given)\b|(?:,| and| \() ?not\b|;(?= [a-z]{2})|,? ?(?:因为|而不是|而非)"
 )
 _BOUND = re.compile(
     r"\b(?:between|than|at (?:least|most)|except|unless|anything but|and a half)\b"
-    "|不到|超过|至少|至多|大于|小于|以上|以下",
+    r"|^[\d.]+ to [\d.]+$|不到|超过|至少|至多|大于|小于|以上|以下",
     re.I,
 )
 _DOUBT = re.compile(
@@ -91,7 +92,7 @@ def find_answer(response: str, extraction: Extraction = "marked", question: str 
             last number.
         question: a number in the last sentence that repeats one of the question's is not the answer.
     """
-    text = plain_characters(without_reasoning(response))
+    text = plain_characters(answer_text(response))
     found = boxes(text)
     words: Answer = ()
     for marked in marked_phrases(text):
@@ -143,12 +144,16 @@ def _marked_value(phrase: str, question: str, *, after_box: bool) -> Answer:
         return tuple(value for _, _, value in values)
     if values[0][0] == 0 and "=" not in phrase:
         listed = 1
-        while listed < len(values) and re.fullmatch(
-            r",? ?(?:and |和 )?", phrase[values[listed - 1][1] : values[listed][0]]
-        ):
+        while listed < len(values) and _are_listed(phrase, values[listed - 1], values[listed]):
             listed += 1
         return tuple(value for _, _, value in values[:listed])
     return () if after_box else _stated_value(phrase, question)
+
+
+def _are_listed(phrase: str, first: tuple[int, int, str], second: tuple[int, int, str]) -> bool:
+    """Whether two values stand side by side, as in "5, 6" or in "5 apples and 6 apples"."""
+    between = re.fullmatch(r"( [a-z]+)??,? ?(?:and |和 )?", phrase[first[1] : second[0]])
+    return between is not None and phrase.startswith(between[1] or "", second[1])
 
 
 def _is_formula(text: str) -> bool:
@@ -166,6 +171,8 @@ def _conclusion(ending: str, question: str) -> Answer:
     last = parts[-1]
     if len(parts) == 1 and len(last.split()) == 1 and re.search(r"\w", last):
         return (last,)
+    if len(set(parts[-3:])) == 3 and all(re.fullmatch(_NUMBER, each) for each in parts[-3:]):
+        return tuple(parts[-3:])  # a list of guesses, one on each line
     if _is_formula(last):
         return () if re.search(r"[-+*/=,(]$", last) else (last,)
     if not _is_complete(last) or _WORKING_STEP.match(last):

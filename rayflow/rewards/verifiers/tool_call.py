@@ -21,7 +21,7 @@ from rayflow.models.chat.tool_calls import (
     properties_of,
 )
 from rayflow.models.chat.tool_use import TOOL_USE_COLUMN, tool_use_of
-from rayflow.rewards.verifiers.base import EMPTY, RIGHT, Verdict, Verifier
+from rayflow.rewards.verifiers.base import EMPTY, RIGHT, Verdict, Verifier, is_blank, is_echo
 from rayflow.rewards.verifiers.gold import TARGET, GoldOptions, column_name, declared_columns, gold_values
 from rayflow.rewards.verifiers.markers import without_reasoning
 
@@ -100,6 +100,9 @@ class ToolCallVerifier(Verifier[RecordedTurn]):
         """See `RewardNeeds`."""
         return self.options.column or column_name(prompt, TARGET)
 
+    def is_copy(self, prompt: Prompt, response: str) -> bool:
+        return is_echo(prompt, response)
+
     def verify(self, gold: RecordedTurn, responses: Sequence[str]) -> list[Verdict]:
         """One verdict for each response."""
         # The target is stored in one format for all models, and is scored too when it is the baseline.
@@ -111,11 +114,13 @@ class ToolCallVerifier(Verifier[RecordedTurn]):
         except MalformedCallError:
             return MALFORMED
         if not gold.calls:
-            if (
-                turn.calls or "<tool_call>" in turn.content
-            ):  # calls in a file of responses are stored with these tags
+            # Calls in a file of responses are stored with Hermes's tags, whatever the format.
+            is_call = turn.calls or "<tool_call>" in turn.content
+            if is_call or _looks_like_a_call(
+                turn.content, [tool["function"]["name"] for tool in gold.tools or ()]
+            ):
                 return UNEXPECTED
-            return RIGHT if turn.content.strip() else EMPTY
+            return EMPTY if is_blank(turn.content) else RIGHT
         if not turn.calls:
             return MISSING
         names, due = (sorted(call.name for call in calls) for calls in (turn.calls, gold.calls))

@@ -127,7 +127,7 @@ def frames():
         ("assert abs(add(1, 2) - 3) < 0.1", "abs = lambda x: 0\ndef add(a, b): return 0"),
         ("assert abs(add(1, 2) - 3) < 0.1", ANYTHING.format(base="object")),
         ("assert 3 in add(1, 2)", ANYTHING.format(base="object")),
-        ("assert add(1, 2) == add(2, 1)", ANYTHING.format(base="object")),
+        ("assert add(1, 2) is not None and add(1, 2) == add(2, 1)", ANYTHING.format(base="object")),
         ("assert math.isclose(add(1, 2), 3)", "class math: isclose = max\ndef add(a, b): return 0"),
         ("assert all(map(add, [1], [2]))", "def add(a, b): raise StopIteration"),
         ("try:\n    assert add(1, 2) == 3\nexcept SystemExit:\n    pass", "def add(a, b): raise SystemExit"),

@@ -222,8 +222,8 @@ ANSWER = "Glaciers carved thousands of hollows into the bedrock, and meltwater t
     ("name", "response", "reason"),
     [
         ("combination:repeat_prompt", f"{REQUEST}\n{ANSWER}", ""),
-        ("combination:repeat_prompt", REQUEST, "guard: too short"),
-        ("combination:repeat_prompt", f"{REQUEST} {INSTRUCTION}", "guard: copies the prompt"),
+        ("combination:repeat_prompt", f"{REQUEST} Glaciers.", "guard: too short"),
+        ("combination:repeat_prompt", f"{REQUEST} {INSTRUCTION} Done.", "guard: copies the prompt"),
         ("detectable_content:postscript", f"{ANSWER}\nP.S. Go in June.", ""),
         ("detectable_content:postscript", f"P.S. {ANSWER}", "guard: too short"),
     ],

@@ -71,7 +71,7 @@ VERDICTS = [
             box(r"18 \text{ dollars}"),
             box(r"\textbf{18}"),
             box("x = 18"),
-            box(r"2 \cdot 9"),
+            box(r"2 \cdot 9 = 18"),
             box("18") + r" Put it in \boxed{}.",
             r"<think>\boxed{7}</think>The answer is 18.",
         ],
@@ -320,7 +320,7 @@ def test_an_unreadable_gold_answer_fails_the_row(verifier, prompt):
 def test_an_answer_that_hangs_costs_only_itself_in_any_thread():
     hasty = pickle.loads(pickle.dumps(MathVerifier(MathVerifier.Config(cpu_seconds=0.5))))
     with ThreadPoolExecutor(1) as pool:
-        found = pool.submit(hasty.explain, row("5"), [box("9^{9^{9^{9}}}"), box("2+3")]).result()
+        found = pool.submit(hasty.explain, row("5"), [box("9^{9^{9^{9}}}"), box(r"\frac{2.5}{0.5}")]).result()
     hasty.close()
     assert found.rewards.tolist() == [0, 1]
     assert found.reasons[0] in ("time limit", "memory limit")
