@@ -143,9 +143,8 @@ def chosen_letters(text: str, letters: str) -> set[str]:
     if _OPTION_LINE.match(text) or _ALONE.fullmatch(text):
         first_line = text.partition("\n")[0][:MAX_ANSWER_CHARACTERS]
         first = _letters(first_line, letters)
-        return first and first | (set(_OPTION_LINE.findall(text)) & set(letters)) | _listed_after(
-            text, letters
-        )
+        others = (set(_OPTION_LINE.findall(text)) & set(letters)) | _listed_after(text, letters)
+        return first and first | others
     *earlier, last = sentences(text[-MAX_ANSWER_CHARACTERS:])
     is_bare = not re.search(r"\w\w", re.sub(r"\b(?:or|and)\b", "", last))
     # The last line of an echoed list of options is no choice.

@@ -168,7 +168,7 @@ class CodeVerifier(Verifier[FunctionTests | StdioTests]):
             is_vacuous = not any(expected.strip() for _, expected in tests.cases)
         else:
             # With every name defined, tests that never call the response pass, and so do those that swallow errors.
-            # Tests that call it and assert nothing pass for a function that only returns.
+            # Others, such as "assert not f(4)", pass for a function that does nothing.
             stubs = [
                 "".join(f"def {name}(*args, **kwargs): {body}\n" for name in tests.names)
                 for body in ("raise NotImplementedError", "pass")

@@ -6,13 +6,14 @@ import re
 
 from rayflow.rewards.verifiers.math_notation import plain_characters, read_number
 
+_BLANK_TEXT = re.compile(r"\\[a-z]+\{ ?\}")
 _DECORATION = re.compile(
     r"\\(?:text\w*|mbox|mathrm) ?\{[^{}]*\}|\^\{?\\circ\}?|\\(?:lor|vee|infty)\b|\b(?:or|and)\b"
 )
 _NOTATION = "[cdt]?frac|over|overline|bar|dot|mathbf|boldsymbol|in|pm|mp|mid|cup|[lg](?:eq?|t|eqslant)"
 """LaTeX commands that write numbers, lists and intervals. Any other command is an operation."""
 _OPERATION = re.compile(
-    rf"[\d)}}] ?(?:[-+*(]|x ?\d)|[\^!]|\|.*\||[a-z]{{3}}\(|\\(?!(?:{_NOTATION})(?![a-zA-Z]))[a-zA-Z]"
+    rf"[\d.%)\]}}] ?(?:[-+*(\[]|x ?\d)|[)\]] ?\d|[\^!]|\|.*\||[a-z]{{3}}\(|\\(?!(?:{_NOTATION})(?![a-zA-Z]))[a-zA-Z]"
     r"|(?:frac|/)[^,;=<]*(?:frac|/)"
 )
 _POWER_OF_TEN = re.compile(r"(?:(?<=\d) ?(?:\\times|\\cdot|[*x]) ?)?(?<![\d.])10 ?\^ ?(?:\{[-+]?\d+\}|-?\d+)")
@@ -28,7 +29,7 @@ _ASKS_BRACKETS = re.compile(
 
 def is_unevaluated(gold: str, answer: str, question: str) -> bool:
     """Whether a formula has operations, although the gold answer has only numbers. Fractions are numbers."""
-    gold, answer = (_DECORATION.sub(",", each) for each in (gold, answer))
+    gold, answer = (_DECORATION.sub(",", _BLANK_TEXT.sub("", each)) for each in (gold, answer))
     numbers = _NAME.sub("", gold)
     if not read_number(numbers) and re.search(r"[a-zA-Z]", re.sub(r"\\[dt]?frac", "", numbers)):
         return False

@@ -113,18 +113,16 @@ class ToolCallVerifier(Verifier[RecordedTurn]):
             turn = parse_turn(without_reasoning(response), self.options.format, gold.tools)
         except MalformedCallError:
             return MALFORMED
+        listed = {tool["function"]["name"] for tool in gold.tools or ()}
         if not gold.calls:
             # Calls in a file of responses are stored with Hermes's tags, whatever the format.
-            is_call = turn.calls or "<tool_call>" in turn.content
-            if is_call or _looks_like_a_call(
-                turn.content, [tool["function"]["name"] for tool in gold.tools or ()]
-            ):
+            if turn.calls or "<tool_call>" in turn.content or _looks_like_a_call(turn.content, listed):
                 return UNEXPECTED
             return EMPTY if is_blank(turn.content) else RIGHT
         if not turn.calls:
             return MISSING
         names, due = (sorted(call.name for call in calls) for calls in (turn.calls, gold.calls))
-        if gold.tools and not set(names) <= {tool["function"]["name"] for tool in gold.tools}:
+        if listed and not set(names) <= listed:
             return UNKNOWN_TOOL
         if names != due:
             return WRONG_NUMBER if len(names) != len(due) else WRONG_TOOL
