@@ -10,7 +10,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from rayflow.config import PromptSource
-from rayflow.core.rows import Failure, Prompt
+from rayflow.core.rows import TYPED_COLUMN, Failure, Prompt
 from rayflow.errors import DataError
 from rayflow.sources.read import read, read_row
 from tests.public_data import public_file
@@ -117,7 +117,8 @@ def test_parquet_and_csv_give_the_same_prompt_and_structure(tmp_path: Path, row:
     for path in (str(tmp_path / "rows.parquet"), written(tmp_path / "rows.csv", row)):
         (made,) = read(PromptSource(path=path), Prompt)
         assert (made.prompt_id, made.target) == (wanted.prompt_id, wanted.target)
-        assert made.columns.keys() == wanted.columns.keys()
+        assert made.columns.keys() - {TYPED_COLUMN} == wanted.columns.keys()
+        assert made.columns.get(TYPED_COLUMN, {}).items() <= wanted.columns.items()
         for name, value in wanted.columns.items():
             assert not isinstance(value, list | dict) or len(made.columns[name]) == len(value)
 

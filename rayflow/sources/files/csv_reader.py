@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import csv
 import re
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
@@ -153,8 +153,10 @@ def named_rows(
         elif num_filled > 1 or (num_filled and (width == 1 or not str(cells[0]).strip())):
             header, names = [str(cell).strip() for cell in cells], _unique_names(cells)
             is_spaced = len(cells) > 1 and all(str(cell).startswith(" ") for cell in cells[1:])
-            found = {name: [i for i, each in enumerate(header) if each == name] for name in header if name}
-            repeated = {name: places for name, places in found.items() if len(places) > 1}
+            found = defaultdict(list)
+            for place, name in enumerate(header):
+                found[name].append(place)
+            repeated = {name: places for name, places in found.items() if name and len(places) > 1}
 
 
 def read_header(line: str) -> list[str]:
