@@ -5,7 +5,10 @@
   const tasks = [...document.querySelectorAll(".task")];
   const find = (id) => document.getElementById(id);
   const rater = find("rater"), said = find("said"), progress = find("progress"), shortcuts = find("shortcuts");
-  let state = { rater: "", at: 0, answers: {} };
+  const CONFIRM_AFTER_MS = 700, CONFIRM_WITHIN_MS = 6000;
+  let state = { rater: "", at: 0, answers: {} };  // what all tabs share; `at` is where the page opens
+  let at = 0;  // this tab's task
+  let askedAt = null, lapse = null;
 
   const responses = (task) => [...task.querySelectorAll(".rated")];
   const chosen = (scope, kind) => scope.querySelector(`input[data-kind="${kind}"]:checked`);
@@ -22,7 +25,20 @@
   const finished = (a) => Boolean(a) && a.best !== null && a.quality.every((q) => q !== null);
   const numFinished = () => tasks.filter((task) => finished(state.answers[task.id])).length;
 
-  function keep() {
+  function read() {
+    if (!find("not-kept").hidden) return;  // this tab has answers that the storage lacks
+    try {
+      const stored = JSON.parse(localStorage.getItem(storageKey));
+      if (stored && typeof stored.answers === "object") state = { ...state, ...stored };
+    } catch {
+      find("not-kept").hidden = false;
+    }
+  }
+
+  // A change applies to what is stored now, because another tab may have stored answers since the last read.
+  function keep(change) {
+    read();
+    change();
     try {
       localStorage.setItem(storageKey, JSON.stringify(state));
     } catch {
@@ -31,12 +47,7 @@
   }
 
   function load() {
-    try {
-      const stored = JSON.parse(localStorage.getItem(storageKey));
-      if (stored && typeof stored.answers === "object") state = { ...state, ...stored };
-    } catch {
-      find("not-kept").hidden = false;
-    }
+    read();
     rater.value = state.rater;
     for (const task of tasks) {
       // Also where there is none: some browsers fill in anew what was there before a page was loaded again.
@@ -56,30 +67,32 @@
     const done = numFinished();
     progress.value = done;
     find("count").textContent = `${done} of ${tasks.length} tasks finished`;
-    const task = tasks[state.at];
+    const task = tasks[at];
     const next = responses(task).find((each) => !chosen(each, "quality"));
     for (const each of responses(task)) each.classList.toggle("current", each === next);
-    find("previous").disabled = state.at === 0;
-    find("next").disabled = state.at === tasks.length - 1;
+    find("previous").disabled = at === 0;
+    find("next").disabled = at === tasks.length - 1;
   }
 
   function changed(task, words) {
     const answer = collect(task);
-    if (begun(answer)) state.answers[task.id] = answer;
-    else delete state.answers[task.id];
-    keep();
+    keep(() => {
+      if (begun(answer)) state.answers[task.id] = answer;
+      else delete state.answers[task.id];
+    });
     refresh();
     said.textContent = words || "";
   }
 
   function show(index, focus) {
-    state.at = Math.max(0, Math.min(tasks.length - 1, index));
-    tasks.forEach((task, i) => { task.hidden = i !== state.at; });
-    keep();
+    at = Math.max(0, Math.min(tasks.length - 1, index));
+    tasks.forEach((task, i) => { task.hidden = i !== at; });
+    keep(() => { state.at = at; });
     refresh();
     said.textContent = "";
-    if (focus) tasks[state.at].querySelector("h2").focus();
-    window.scrollTo(0, 0);
+    if (!focus) return;
+    tasks[at].querySelector("h2").focus({ preventScroll: true });
+    tasks[at].scrollIntoView();
   }
 
   function save() {
@@ -88,6 +101,7 @@
       rater.focus();
       return;
     }
+    read();
     const answers = tasks.filter((task) => state.answers[task.id])
       .map((task) => ({ task: task.id, ...state.answers[task.id] }));
     const content = {
@@ -101,32 +115,39 @@
     said.textContent = `Saved ${numFinished()} of ${tasks.length} finished tasks to ${link.download}.`;
   }
 
-  function clear(event) {
-    const button = event.currentTarget;
-    if (button.dataset.asked) {
-      state = { rater: "", at: 0, answers: {} };
-      keep();
+  // The second press counts only after a pause, which a double click or a held key does not make.
+  function clear() {
+    if (askedAt !== null && performance.now() - askedAt >= CONFIRM_AFTER_MS) {
+      keep(() => { state = { rater: "", at: 0, answers: {} }; });
       location.reload();
       return;
     }
-    button.dataset.asked = "yes";
-    button.textContent = "Really delete all answers?";
+    askedAt = performance.now();
+    clearTimeout(lapse);
+    lapse = setTimeout(withdraw, CONFIRM_WITHIN_MS);
+    find("clear").textContent = "Really delete all answers?";
     said.textContent = "Press the button once more to delete all answers in this browser. Saved files stay.";
+  }
+
+  function withdraw() {
+    askedAt = null;
+    find("clear").textContent = "Start over";
+    if (said.textContent.startsWith("Press the button")) said.textContent = "";
   }
 
   function press(event) {
     const typing = event.target.matches("textarea, input[type=text]");
     if (event.repeat) return;  // a key held down is one answer, not the next tasks' too
     if (!shortcuts.checked || typing || event.ctrlKey || event.metaKey || event.altKey) return;
-    const key = event.key.toLowerCase(), task = tasks[state.at];
+    const key = event.key.toLowerCase(), task = tasks[at];
     if (/^[1-5]$/.test(key)) {
       const unrated = responses(task).find((each) => !chosen(each, "quality"));
       const target = unrated || document.activeElement.closest(".rated");
       if (!target) { said.textContent = "All responses are rated. Press u to rate them again."; return; }
       check(target, "quality", key);
       changed(task, `${target.dataset.name} rated ${key}.`);
-    } else if (key === "j") show(state.at + 1, true);
-    else if (key === "k") show(state.at - 1, true);
+    } else if (key === "j") show(at + 1, true);
+    else if (key === "k") show(at - 1, true);
     else if (key === "u") {
       responses(task).forEach((each) => check(each, "quality", null));
       check(task, "best", null);
@@ -146,11 +167,12 @@
     task.addEventListener("change", () => changed(task));
     task.querySelector("textarea").addEventListener("input", () => changed(task));
   }
-  rater.addEventListener("input", () => { state.rater = rater.value; keep(); });
-  find("previous").addEventListener("click", () => show(state.at - 1, true));
-  find("next").addEventListener("click", () => show(state.at + 1, true));
+  rater.addEventListener("input", () => keep(() => { state.rater = rater.value; }));
+  find("previous").addEventListener("click", () => show(at - 1, true));
+  find("next").addEventListener("click", () => show(at + 1, true));
   find("save").addEventListener("click", save);
   find("clear").addEventListener("click", clear);
   document.addEventListener("keydown", press);
+  window.addEventListener("storage", () => { load(); refresh(); });
   show(state.at, false);
 })();

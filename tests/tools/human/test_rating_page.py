@@ -46,8 +46,8 @@ def browse(tmp_path):
     path.write_text(rating_page(TASKS, "abc123"))
     (tmp_path / "downloads").mkdir()
 
-    def start(profile: str = "profile") -> Page:
-        page = Page(tmp_path / profile, tmp_path / "downloads")
+    def start(profile: str = "profile", size: tuple[int, int] = (1200, 900)) -> Page:
+        page = Page(tmp_path / profile, tmp_path / "downloads", size)
         opened.append(page)
         page.open(path.as_uri())
         return page
@@ -116,16 +116,6 @@ def test_answers_are_there_again_when_the_page_is_opened_again(browse):
     checked = "[...document.querySelectorAll('.task input:checked')].map(i => i.name + i.value).join(' ')"
     assert again.run(checked).split() == ["t001-A1", "t001-B5", "t001-bestB", "t002-A2"]
     assert again.run("document.querySelector('#t002 textarea').value") == "hard to say 5 n"
-    for words in (
-        "Really delete all answers?",
-        "Start over",
-    ):  # the second press deletes, and the page begins anew
-        again.events = []
-        again.run("document.getElementById('clear').click()")
-        if words == "Start over":
-            again.wait("Page.loadEventFired")
-        assert again.run("document.getElementById('clear').textContent") == words
-    assert again.run(COUNT) == "0 of 3 tasks finished" and again.run(SHOWN) == "t001"
     other = browse("another-profile")
     assert other.run(COUNT) == "0 of 3 tasks finished"
 
@@ -146,3 +136,74 @@ def test_the_mouse_and_corrections_work_and_shortcuts_can_be_turned_off(browse):
     assert json.loads(page.run(quality)) == [None, None] and page.run(SHOWN) == "t001"
     page.run("document.getElementById('next').click()")
     assert page.run(SHOWN) == "t002"
+
+
+def until(page, expression):
+    deadline = time.monotonic() + 20
+    while not page.run(expression):
+        assert time.monotonic() < deadline, expression
+        time.sleep(0.05)
+
+
+@pytest.mark.long
+@pytest.mark.browser
+def test_two_tabs_keep_each_others_ratings(browse, tmp_path):
+    page = browse()
+    first = page._session
+    url = page.run("location.href")
+    target = page.call("Target.createTarget", url="about:blank")["targetId"]
+    second = page._session = page.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
+    page.call("Page.enable")
+    page.open(url)
+
+    page._session = first
+    page.call("Page.bringToFront")
+    page.press("4 2 a j 1 5 b")
+    page._session = second
+    page.call("Page.bringToFront")
+    until(page, f"{COUNT} == '2 of 3 tasks finished'")
+    assert page.run(SHOWN) == "t001"
+    page.run("document.getElementById('next').click()")
+    page.press("j 3 3 n")
+
+    page._session = first
+    until(page, f"{COUNT} == '3 of 3 tasks finished'")
+    page.open(url)
+    page.run("document.getElementById('rater').value = 'Ann'; document.getElementById('save').click()")
+    answers = saved(tmp_path / "downloads", "answers-Ann.json")["answers"]
+    assert [(each["quality"], each["best"]) for each in answers] == [
+        ([4, 2], "A"),
+        ([1, 5], "B"),
+        ([3, 3], "none"),
+    ]
+
+
+@pytest.mark.long
+@pytest.mark.browser
+def test_start_over_needs_a_second_press_that_is_neither_a_double_click_nor_late(browse):
+    page, button = browse(), "document.getElementById('clear')"
+    page.press("4 2 a j")
+    page.run(f"{button}.click(); {button}.click()")
+    assert page.run(f"{button}.textContent") == "Really delete all answers?"
+    until(page, f"{button}.textContent == 'Start over'")
+    page.run(f"{button}.click()")
+    page.open(page.run("location.href"))
+    assert page.run(COUNT) == "1 of 3 tasks finished"
+
+    page.events = []
+    page.run(f"{button}.click(); setTimeout(() => {button}.click(), 1000)")
+    page.wait("Page.loadEventFired")
+    assert page.run(COUNT) == "0 of 3 tasks finished" and page.run(SHOWN) == "t001"
+
+
+@pytest.mark.long
+@pytest.mark.browser
+@pytest.mark.parametrize("width", [1200, 500])
+def test_next_brings_the_task_into_a_low_window(browse, width):
+    page = browse(size=(width, 700))
+    assert page.run("scrollY") == 0  # the instructions come first
+    page.run("scrollTo(0, document.body.scrollHeight); document.getElementById('next').click()")
+    assert 0 <= page.run("document.querySelector('#t002 h2').getBoundingClientRect().top") < 60
+    assert page.run(
+        "document.querySelector('#t002 .rated .text').getBoundingClientRect().bottom < innerHeight"
+    )
