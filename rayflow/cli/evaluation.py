@@ -127,7 +127,7 @@ def import_(
         list[Any] | None,
         PlaceArgument(
             metavar="FILE",
-            help="The raters' files, or exports of Label Studio or Argilla. Default: answers* in DIR.",
+            help="All raters' files, or exports of Label Studio or Argilla. Default: answers* in DIR.",
         ),
     ] = None,
 ) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from typing import Any
 
 import numpy as np
@@ -20,7 +20,7 @@ from rayflow.core.rows import Example, Failure, Prompt
 from rayflow.errors import DataError, RayflowError
 from rayflow.redaction import hide
 from rayflow.sources import limits
-from rayflow.sources.annotations import annotated_task
+from rayflow.sources.annotations import AnnotatedTask, annotated_tasks, task_data
 from rayflow.sources.base import (
     EMPTY_PROMPT,
     EMPTY_RESPONSE,
@@ -43,7 +43,7 @@ from rayflow.sources.columns.winners import Verdicts
 from rayflow.sources.dedup import (
     normalized,
 )
-from rayflow.sources.files.locate import read_rows
+from rayflow.sources.files.locate import RawRow, read_rows
 from rayflow.sources.files.splits import split_in
 from rayflow.sources.files.suffixes import form_of
 from rayflow.sources.holdout import UNIT_COLUMN
@@ -65,6 +65,7 @@ FIRST_ROWS = 1000
 _FEW_WORDS = 3
 _TABLES = ("CSV", "spreadsheet", "text")
 _COLUMNAR = ("Parquet", "Arrow")
+_Row = tuple[RawRow, AnnotatedTask | None]
 Look = Callable[[Canonical], None]
 """Is told of every row that was brought to the layouts' names, such as to count what was not understood."""
 
@@ -119,20 +120,20 @@ class RowReader:
         self._split = source.split if as_place(source.path).expanduser().is_file() else None
 
     def __iter__(self) -> Iterator[tuple[str, Any]]:
-        rows: Iterator[Any] = islice(read_rows(self._source), self._source.limit)
+        rows: Iterator[_Row] = islice(self._rows(), self._source.limit)
         if not self._own:
             self._named.check(self._raw_rows())
             first = list(islice(rows, FIRST_ROWS))
             self._look_ahead([self._named.apply(values) for values in self._readable(first)])
             rows = chain(first, rows)
         path, from_table = None, False
-        for count, row in enumerate(rows, start=1):
+        for count, (row, task) in enumerate(rows, start=1):
             if row.path is not path:
                 path, from_table = row.path, form_of(row.path.name) in _TABLES
                 self._is_columnar = form_of(row.path.name) in _COLUMNAR
             where = f"{row.path}, row {row.number}"
             try:
-                if self._reads_exports and (values := self._of_export(row.values)) is not row.values:
+                if (values := self._values(row, task)) is not row.values:
                     row = row._replace(values=values)
                 if self._plain and (prompt := self._plain.prompt(row.values, from_table, not self._ids_only)):
                     self.checks = "" if self._ids_only else checks_of(row.values, self._plain.roles)
@@ -159,16 +160,22 @@ class RowReader:
                     Failure(prompt_id=f"row-{count}", reason=reason, detail=f"{where}: {hide(said)}"[:1000]),
                 )
 
-    def _of_export(self, row: dict[str, Any]) -> dict[str, Any]:
-        """An annotation tool's row as a group; any other row as it is."""
-        if not self._reads_exports or (task := annotated_task(row)) is None:
-            return row
-        return task.fields if self._prompts_only else task.group()
+    def _rows(self) -> Iterator[_Row]:
+        rows = read_rows(self._source)
+        if self._reads_exports and not self._prompts_only:
+            return annotated_tasks(rows)
+        return zip(rows, repeat(None))
 
-    def _readable(self, rows: list[Any]) -> Iterator[dict[str, Any]]:
-        for row in rows:
+    def _values(self, row: RawRow, task: AnnotatedTask | None) -> dict[str, Any]:
+        """An annotation tool's task as a group, or only its data; any other row as it is."""
+        if task is not None:
+            return task.group()
+        return task_data(row.values) if self._reads_exports and self._prompts_only else row.values
+
+    def _readable(self, rows: list[_Row]) -> Iterator[dict[str, Any]]:
+        for row, task in rows:
             with suppress(RowError):  # the row fails when it is read
-                yield self._of_export(row.values)
+                yield self._values(row, task)
 
     def _raw_rows(self) -> Iterator[dict[str, Any]]:
         for row in read_rows(self._source):
@@ -306,7 +313,7 @@ class RowReader:
             raise RowError(
                 NO_ANSWER, "a chosen and a rejected response cannot be used as the responses of one policy"
             )
-        return self._taken(made)
+        return self._taken(made, has_own_pairs=has(row.values, "pairs"))
 
     def _with_label(self, row: NamedRow) -> Prompt:
         """The record; an answer that is called good or bad is a response instead of a target."""
@@ -325,13 +332,13 @@ class RowReader:
         name = prompt_id(made.prompt, made.messages, answers)
         return replace(made, prompt_id=name, responses=answers, rewards=np.array([score]), target=None)
 
-    def _taken(self, made: Example) -> Prompt:
+    def _taken(self, made: Example, has_own_pairs: bool = False) -> Prompt:
         _check_length(made, with_responses=not self._prompts_only)
         if self._source.chat:
             made = as_chat(made)
         if self._of_one:
             return made
-        return _prompt(made) if self._prompts_only else _checked(made)
+        return _prompt(made) if self._prompts_only else _checked(made, has_own_pairs)
 
 
 def has_tools(row: dict[str, Any]) -> bool:
@@ -368,10 +375,13 @@ def _prompt(made: Example) -> Prompt:
     )
 
 
-def _checked(made: Example) -> Example:
-    """Refuse responses that nothing could be learnt from."""
+def _checked(made: Example, has_own_pairs: bool) -> Example:
+    """Refuse responses that nothing could be learnt from.
+
+    An empty response is mostly a missing cell. In a row that lists its pairs, it is one that a rater has judged.
+    """
     for index, response in enumerate(made.responses):
-        if not response.strip():
+        if not (response.strip() or has_own_pairs):
             raise RowError(EMPTY_RESPONSE, f"response {index} of {len(made.responses)} is empty")
     if made.target is not None and not made.target.strip():
         raise RowError(EMPTY_RESPONSE, "the target is empty")

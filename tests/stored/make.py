@@ -175,8 +175,9 @@ def store(user: User) -> None:
     user.calls("schedule", "run-now", "nightly", "--date", DAYS[0], "--state", "schedules")
     user.calls("human", "export", "runs/finished", "--output", "ratings")
     answers = ["task_id,rater,quality_a,quality_b,best"]
-    answers += [f"t{task:03d},x,{task},3,a" for task in range(1, 5)]
-    answers += [f"t{task:03d},y,2,{task},b" for task in range(1, 5)]
+    tasks = list(json.loads((user.folder / "ratings" / "key.json").read_text())["tasks"])[:4]
+    answers += [f"{task},x,{quality},3,a" for quality, task in enumerate(tasks, start=1)]
+    answers += [f"{task},y,2,{quality},b" for quality, task in enumerate(tasks, start=1)]
     (user.folder / "ratings" / "answers.csv").write_text("\n".join(answers))
     user.calls("human", "import", "ratings")
     user.calls("run", "ray.yaml", killed_at="step:5")

@@ -7,15 +7,17 @@ spreadsheet has saved it, or an export of Label Studio or Argilla. Row out: `Rat
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
 import numpy as np
 
+from rayflow.core.formatting import count
 from rayflow.errors import ArtifactError, DataError
-from rayflow.sources.annotations import annotated_task
+from rayflow.sources.annotations import AnnotatedTask, annotated_tasks
 from rayflow.sources.files.csv_reader import SheetRow
+from rayflow.sources.files.locate import RawRow
 from rayflow.sources.files.readers import values_of
 from rayflow.sources.files.suffixes import is_table
 from rayflow.storage.encoding import read_text
@@ -31,9 +33,12 @@ from rayflow.tools.human.result import (
     Rating,
     human_result,
 )
+from rayflow.tools.human.shown import ShownTasks
 from rayflow.tools.human.tasks import FORMAT, KEY
 
+_RATINGS = "ratings.jsonl"
 _RATER = ("rater", "workerid", "worker_id", "rater_id")
+_TASK_COLUMNS = ("task_id", "prompt")
 _NONE = ("none", "no preference", "no_preference", "n")
 
 
@@ -43,18 +48,26 @@ class Said:
 
     Attributes:
         where: file and row, for a message.
-        rater, task: as written.
+        rater: as written.
+        task: its name; None if the rater saw texts that are no task of this export.
         quality: one value per response; None or "" where not given.
         best: a letter, "none", or None or "" where not given.
         ranks: see `AnnotatedTask`; empty unless the responses were ranked.
+        comment: the rater's own words.
     """
 
     where: str
     rater: str
-    task: str
+    task: str | None
     quality: tuple[Any, ...]
     best: Any
     ranks: tuple[float | None, ...] = ()
+    comment: str = ""
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether the rater has left the task alone."""
+        return all(each in (None, "") for each in (*self.quality, self.best, self.comment))
 
 
 def import_human(folder: Place, files: Sequence[Place]) -> tuple[HumanResult, Place]:
@@ -69,7 +82,8 @@ def import_human(folder: Place, files: Sequence[Place]) -> tuple[HumanResult, Pl
 
     Raises:
         ArtifactError: the folder has no key.
-        DataError: no file, one that cannot be read or belongs to other tasks, or a rating twice.
+        DataError: no file, one that cannot be read or belongs to other tasks, a rating twice, or files that lack
+            ratings of the last import.
     """
     if not (folder / KEY).exists():
         raise ArtifactError(f"{folder} has no {KEY}. Give the directory that `rayflow human export` wrote.")
@@ -82,9 +96,15 @@ def import_human(folder: Place, files: Sequence[Place]) -> tuple[HumanResult, Pl
         raise DataError(
             f"No ratings in {folder}: name the raters' files, or put them there as answers*.json."
         )
-    ratings, seen = [], {}
+    ratings, foreign, seen = [], [], dict[tuple[str, str], str]()
+    shown = ShownTasks(folder)
     for path in paths:
-        for said in _read(path, key):
+        for said in _read(path, key, shown):
+            if said.is_blank:
+                continue
+            if said.task is None:
+                foreign.append(said.where)
+                continue
             name = said.rater.strip(), said.task
             if name in seen:
                 raise DataError(
@@ -97,54 +117,79 @@ def import_human(folder: Place, files: Sequence[Place]) -> tuple[HumanResult, Pl
         raise DataError(
             f"No ratings in {', '.join(map(str, paths))}: name files in which raters have answered at least one task."
         )
+    _check_nothing_is_lost(folder / _RATINGS, seen)
     result = human_result(key["systems"], ratings, seed=key["seed"])
-    feedback = asdict(write_feedback(folder, key, ratings))
+    feedback = write_feedback(folder, key, ratings)
+    if foreign:
+        feedback.warnings.append(
+            f"Skipped {count(len(foreign), 'rating')} of texts that are not in {shown.path}. The first: {foreign[0]}."
+        )
     facts = {
         "export": key["export"],
         "runs": key["runs"],
         "files": [path.name for path in paths],
-        "feedback": feedback,
+        "feedback": asdict(feedback),
     }
-    _write_ratings(folder / "ratings.jsonl", ratings)
-    return result, write_human_report(result, facts, folder)
+    _write_ratings(folder / _RATINGS, ratings)
+    return result, write_human_report(result, facts, [each for each in ratings if each.comment], folder)
 
 
-def _read(path: Place, key: dict[str, Any]) -> list[Said]:
+def _check_nothing_is_lost(path: Place, imported: Container[tuple[str, str]]) -> None:
+    """An import replaces the last one, so it must have every (rater, task) that the last one had."""
+    stored = map(json.loads, path.read_bytes().splitlines()) if path.is_file() else ()
+    rated = (each for each in stored if each["best"] is not None or any(each["quality"]))
+    lost = [each["rater"] for each in rated if (each["rater"], each["task"]) not in imported]
+    if lost:
+        raise DataError(
+            f"These files lack {count(len(lost), 'rating')} of the last import, by {', '.join(sorted(set(lost)))}. "
+            f"Name all raters' files in one command. To drop those ratings, delete {path} first."
+        )
+
+
+def _read(path: Place, key: dict[str, Any], shown: ShownTasks) -> list[Said]:
     if not path.exists():
         raise DataError(f"{path} does not exist. Name the files that the raters sent back, .json or .csv.")
     try:
-        if said := _of_tool(path):
-            return said
-        return _of_table(path, key) if is_table(path.name) else _of_page(path, read_text(path), key)
+        if tasks := [(row, task) for row, task in annotated_tasks(_rows_in(path)) if task]:
+            return _of_tool(path, tasks, shown)
+        return _of_table(path, key, shown) if is_table(path.name) else _of_page(path, read_text(path), key)
     except (OSError, UnicodeDecodeError, json.JSONDecodeError) as error:
         raise DataError(f"{path} cannot be read as ratings: {error}") from error
 
 
-def _of_tool(path: Place) -> list[Said]:
-    """The rankings in an annotation tool's export of tasks.csv; none for any other file."""
-    found = []
-    for number, row in enumerate(_objects_in(path), start=1):
-        where = f"{path}, row {number}"
-        try:
-            task = annotated_task(row)
-        except DataError as error:
-            raise DataError(f"{where}: {error}.") from None
-        for rater, ranks in task.rankings if task else ():
-            assert task is not None
-            lowest = min(rank for rank in ranks if rank is not None)
-            best = LETTERS[ranks.index(lowest)] if ranks.count(lowest) == 1 else "none"
-            if not (name := str(task.fields.get("task_id") or "")):
-                raise DataError(
-                    f"{where} has no task_id. Upload raters/tasks.csv with that column. An export of other tasks "
-                    "needs no import: name it in the data of `rayflow train-reward`."
-                )
-            found.append(Said(where, rater, name, (None,) * len(ranks), best, tuple(ranks)))
-    return found
+def _of_tool(path: Place, tasks: Sequence[tuple[RawRow, AnnotatedTask]], shown: ShownTasks) -> list[Said]:
+    """An annotation tool's export of tasks.csv. It has the texts that the raters saw, so those identify a task."""
+    answers = []
+    for row, task in tasks:
+        where = f"{path}, row {row.number}"
+        if task.fault:
+            raise DataError(f"{where}: {task.fault}.")
+        name, places = shown.find(task.fields.values(), list(task.responses.values()))
+        for rater in task.rankings | task.texts:
+            ranks = tuple(task.rankings[rater][place] for place in places) if rater in task.rankings else ()
+            texts = task.texts.get(rater, {})
+            comment = "\n".join(f"{q}: {text}" for q, text in texts.items() if _plain(q) not in _TASK_COLUMNS)
+            answers.append(Said(where, rater, name, (None,) * len(places), _first(ranks), ranks, comment))
+    if answers and all(each.task is None for each in answers):
+        raise DataError(
+            f"{path} belongs to another export: none of its rated rows has the prompt and the responses of a task in "
+            f"{shown.path}. An export of your own tasks needs no import: name it in the data of `rayflow train-reward`."
+        )
+    return answers
 
 
-def _objects_in(path: Place) -> list[dict[str, Any]]:
+def _first(ranks: Sequence[float | None]) -> str | None:
+    """The letter of the response that alone has the best rank."""
+    given = [rank for rank in ranks if rank is not None]
+    if not given:
+        return None
+    return LETTERS[ranks.index(min(given))] if given.count(min(given)) == 1 else "none"
+
+
+def _rows_in(path: Place) -> list[RawRow]:
     try:
-        return [row for _, row in values_of(local(path)) if isinstance(row, dict)]
+        rows = enumerate(values_of(local(path)), start=1)
+        return [RawRow(path_in, number, row) for number, (path_in, row) in rows if isinstance(row, dict)]
     except (DataError, ValueError):  # the reader of the page's files says why
         return []
 
@@ -159,14 +204,21 @@ def _of_page(path: Place, text: str, key: dict[str, Any]) -> list[Said]:
         )
     try:
         return [
-            Said(f"{path}, answer {i}", str(data["rater"]), a["task"], tuple(a["quality"]), a["best"])
+            Said(
+                f"{path}, answer {i}",
+                str(data["rater"]),
+                a["task"],
+                tuple(a["quality"]),
+                a["best"],
+                comment=str(a.get("comment") or "").strip(),
+            )
             for i, a in enumerate(data["answers"], start=1)
         ]
     except (KeyError, TypeError) as error:
         raise DataError(f"{path} is not a file that the rating page saved: {error!r}.") from error
 
 
-def _of_table(path: Place, key: dict[str, Any]) -> list[Said]:
+def _of_table(path: Place, key: dict[str, Any], shown: ShownTasks) -> list[Said]:
     """Also as Mechanical Turk names its columns: `Input.task_id`, `Answer.quality_a`, `WorkerId`."""
     rows = [row for _, row in values_of(local(path)) if not (isinstance(row, SheetRow) and row.is_empty)]
     names = {_plain(name): name for row in rows[:1] for name in row}
@@ -178,15 +230,31 @@ def _of_table(path: Place, key: dict[str, Any]) -> list[Said]:
             f"{path} has no column '{missing[0] if missing else 'rater'}'. It needs task_id, rater (or WorkerId), "
             f"{', '.join(f'quality_{x}' for x in letters)} and best."
         )
+    # A table that was not copied from tasks.csv may name a task by its number alone, as t001.
+    by_number = {name.partition("-")[0]: name for name in key["tasks"]}
+    written = [str(row[names["task_id"]] or "").strip() for row in rows]
+    tasks = [by_number.get(name, name) for name in written]
+    texts = [names.get(name) for name in ("prompt", *(f"response_{x}" for x in letters))]
+    if None not in texts:
+        # Not every row must match: a spreadsheet changes some texts, and cuts others.
+        matches = [
+            shown.is_task(task, [row[name] for name in texts]) for task, row in zip(tasks, rows, strict=True)
+        ]
+        if 2 * sum(matches) < len(rows):
+            raise DataError(
+                f"{path} belongs to another export: most of its rows have other texts than {shown.path}."
+            )
+    comment = names.get("comment") or names.get("comments")
     return [
         Said(
             f"{path}, row {number}",
             str(row[rater] or ""),
-            str(row[names["task_id"]] or ""),
+            task,
             tuple(row[names[f"quality_{x}"]] for x in letters),
             row[names["best"]],
+            comment=str(row.get(comment) or "").strip(),
         )
-        for number, row in enumerate(rows, start=1)
+        for number, (task, row) in enumerate(zip(tasks, rows, strict=True), start=1)
     ]
 
 
@@ -200,19 +268,23 @@ def _rating(said: Said, key: dict[str, Any]) -> Rating:
     Raises:
         DataError: an unknown task, a quality or a letter that the page does not have, or no rater.
     """
-    task = key["tasks"].get(said.task)
-    if task is None:
-        raise DataError(f"{said.where}: '{said.task}' is not a task of this export.")
+    if said.task is None or said.task not in key["tasks"]:
+        raise DataError(
+            f"{said.where}: '{said.task}' is not a task of this export. Import the file into the directory that "
+            "its tasks came from."
+        )
     if not said.rater.strip():
         raise DataError(f"{said.where}: the rater's name is empty.")
-    order = task["order"]
+    order = key["tasks"][said.task]["order"]
     if len(said.quality) != len(order):
         raise DataError(f"{said.where}: {len(said.quality)} quality ratings for {len(order)} responses.")
     quality = np.full(len(order), np.nan)
     for place, value in enumerate(said.quality):
         quality[order[place]] = _quality(value, said.where)
     ranks = np.array(said.ranks, float)[np.argsort(order)] if said.ranks else None
-    return Rating(said.rater.strip(), said.task, quality, _best(said.best, order, said.where), ranks)
+    return Rating(
+        said.rater.strip(), said.task, quality, _best(said.best, order, said.where), ranks, said.comment
+    )
 
 
 def _quality(value: Any, where: str) -> float:
@@ -245,9 +317,8 @@ def _write_ratings(path: Place, ratings: Sequence[Rating]) -> None:
     for each in ratings:
         quality = [None if np.isnan(value) else int(value) for value in each.quality]
         best = {NO_PREFERENCE: "none", NOT_GIVEN: None}.get(each.best, each.best)
+        line = {"rater": each.rater, "task": each.task, "quality": quality, "best": best}
         lines.append(
-            json.dumps(
-                {"rater": each.rater, "task": each.task, "quality": quality, "best": best}, ensure_ascii=False
-            )
+            json.dumps(line | ({"comment": each.comment} if each.comment else {}), ensure_ascii=False)
         )
     path.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")

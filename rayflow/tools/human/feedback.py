@@ -14,7 +14,7 @@ from rayflow.core.formatting import count, percent
 from rayflow.core.stats import sign_flip_p
 from rayflow.evaluation.agreement import Agreement, agreement_of, fall_of, prompt_shares
 from rayflow.evaluation.measures import Interval
-from rayflow.pipeline.rated_models import store_rating
+from rayflow.pipeline.rated_models import raters_objection, store_rating
 from rayflow.report.page import replace_file
 from rayflow.sources.annotations import majority_pairs
 from rayflow.sources.preferences import EVALUATION_COLUMN
@@ -48,7 +48,9 @@ def write_feedback(folder: Place, key: dict[str, Any], ratings: Sequence[Rating]
     for rating in ratings:
         by_task[rating.task].append(_ranks(rating))
     tasks = [
-        (key["tasks"][name], _pairs(key["tasks"][name], ranks)) for name, ranks in sorted(by_task.items())
+        (task, majority_pairs(rankings, task["row"]["responses"]))
+        for name, rankings in sorted(by_task.items())
+        for task in [key["tasks"][name]]
     ]
     marks = {EVALUATION_COLUMN: True} if key["prompts"] == "evaluation" else {}
     rows = [task["row"] | {"pairs": pairs} | marks for task, pairs in tasks if pairs]
@@ -70,19 +72,15 @@ def write_feedback(folder: Place, key: dict[str, Any], ratings: Sequence[Rating]
 
 def _ranks(rating: Rating) -> list[float | None]:
     """The vote for the best response goes before the qualities."""
-    given = rating.quality if rating.ranks is None else -rating.ranks
-    ranks = [None if np.isnan(each) else -float(each) for each in given]
+    if rating.ranks is not None:
+        return [None if np.isnan(each) else float(each) for each in rating.ranks]
+    ranks = [None if np.isnan(each) else -float(each) for each in rating.quality]
     if rating.best == NO_PREFERENCE and len(ranks) == 2:
         return [None, None]
     if rating.best >= 0:
         ranks = [0.0] * len(ranks) if None in ranks else ranks
         ranks[rating.best] = -np.inf
     return ranks
-
-
-def _pairs(task: dict[str, Any], rankings: list[list[float | None]]) -> list[list[int]]:
-    texts = [each.strip() for each in task["row"]["responses"]]
-    return [[i, j] for i, j in majority_pairs(rankings) if texts[i] != texts[j]]
 
 
 def _agreement(tasks: Sequence[tuple[dict[str, Any], list[list[int]]]]) -> Agreement | None:
@@ -104,6 +102,11 @@ def _objections(key: dict[str, Any], pairs_by_task: Sequence[list[list[int]]]) -
                 f"The raters find the model of {name} worse than its baseline: it wins "
                 f"{percent((1 - losses.mean()) / 2, 0)} of {count(len(losses), 'task')}."
             )
-            found.append(f"{objection} It will not be deployed.")
         store_rating(model, digest, key["export"], objection)
+        if objection and raters_objection(model):
+            found.append(f"{objection} It will not be deployed.")
+        elif objection:
+            found.append(
+                f"{objection} The rated model is no longer in {model}, so a copy of it can still be deployed."
+            )
     return found

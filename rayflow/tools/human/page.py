@@ -20,7 +20,7 @@ from rayflow.report.win_rate import FEW_PROMPTS
 from rayflow.storage.paths import Place
 
 if TYPE_CHECKING:
-    from rayflow.tools.human.result import HumanResult, SystemResult
+    from rayflow.tools.human.result import HumanResult, Rating, SystemResult
 
 
 LETTERS = "ABCDEFGH"
@@ -70,19 +70,28 @@ def rating_page(tasks: Sequence[Task], export: str, instructions: str = INSTRUCT
     )
 
 
-def write_human_report(result: HumanResult, facts: Mapping[str, Any], folder: Place) -> Place:
+def write_human_report(
+    result: HumanResult, facts: Mapping[str, Any], commented: Sequence[Rating], folder: Place
+) -> Place:
     """Write `report.html` and `summary.json`; returns the page's path.
 
     Args:
         result: the aggregated ratings.
         facts: further entries of the summary, such as the export's name.
+        commented: the ratings that have a comment.
         folder: where they go.
     """
     numbers = {"rayflow_version": __version__, **facts, **asdict(result), "notes": notes(result)}
     feedback = facts.get("feedback", {})
     told = [*feedback.get("warnings", ()), *feedback.get("sentences", ()), *notes(result)]
     page = render_template(
-        "human.html.j2", r=result, facts=facts, lead=lead(result), cards=cards(result), notes=told
+        "human.html.j2",
+        r=result,
+        facts=facts,
+        lead=lead(result),
+        cards=cards(result),
+        notes=told,
+        commented=commented,
     )
     return write_page(folder, page, strict(numbers))
 

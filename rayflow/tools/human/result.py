@@ -38,6 +38,7 @@ class Rating:
         quality: [k] float64, 1 to 5 for each system's response; NaN where not given.
         best: index of the best system, NO_PREFERENCE, or NOT_GIVEN.
         ranks: [k] float64, of a ranking from an annotation tool; the lowest is the best, and NaN is unranked.
+        comment: the rater's own words.
     """
 
     rater: str
@@ -45,6 +46,7 @@ class Rating:
     quality: np.ndarray
     best: int
     ranks: np.ndarray | None = None
+    comment: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

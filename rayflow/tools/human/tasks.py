@@ -26,7 +26,7 @@ from rayflow.storage.versions import Format
 from rayflow.tools.human.page import Task, rating_page
 from rayflow.tools.human.responses import of_evaluation, of_training
 
-KEY, RATERS = "key.json", "raters"
+KEY, RATERS, TABLE = "key.json", "raters", "tasks.csv"
 FORMAT = Format("ratings", 1)
 """Of the key."""
 _FORMULA = re.compile(r"'*([\t\r]|\s*[-+=@\uff0d\uff0b\uff1d\uff20])")
@@ -72,13 +72,15 @@ def export_human(
     for number, each in enumerate(chosen, start=1):
         name = each.prompt.prompt_id
         order = rng(seed, "human", name).permutation(len(drawn.systems)).tolist()
-        task = Task(f"t{number:03d}", each.shown, tuple(each.responses[i] for i in order))
+        responses = tuple(each.responses[i] for i in order)
+        # The hash keeps a vote that carries only this name from counting for another export's task.
+        task = Task(f"t{number:03d}-{_digest([each.shown, responses])[:8]}", each.shown, responses)
         tasks.append(task)
         key[task.name] = {"prompt_id": name, "order": order, **each.to_dict()}
-    export = _digest(tasks)
+    export = _digest([[task.name, task.prompt, task.responses] for task in tasks])
     (output / RATERS).mkdir(parents=True)
     replace_file(output / RATERS / "rating.html", rating_page(tasks, export, instructions))
-    replace_file(output / RATERS / "tasks.csv", _table(tasks))
+    replace_file(output / RATERS / TABLE, _table(tasks))
     write_json(
         output / KEY,
         {
@@ -95,9 +97,8 @@ def export_human(
     return len(tasks)
 
 
-def _digest(tasks: Sequence[Task]) -> str:
-    """Names these tasks in this order: 16 hexadecimal digits that tell nothing else."""
-    content: Any = [[task.name, task.prompt, task.responses] for task in tasks]
+def _digest(content: Any) -> str:
+    """16 hexadecimal digits that tell nothing about the content."""
     return hashlib.sha256(json.dumps(content).encode()).hexdigest()[:16]
 
 

@@ -9,13 +9,12 @@ from typer.testing import CliRunner
 import rayflow
 from rayflow.cli.app import app
 from rayflow.core.rows import Example
-from rayflow.errors import ConfigError, DataError
+from rayflow.errors import ConfigError
 from rayflow.pipeline.result import harm_of
 from rayflow.refresh.operations import promote_model
 from rayflow.sources.options import PromptSource
 from rayflow.sources.preferences import is_evaluation_prompt
 from rayflow.sources.read import read
-from rayflow.tools.human.answers import import_human
 from tests.pipeline.rounds.scripted import scripted_job, write_tickets
 
 pytestmark = pytest.mark.long
@@ -80,10 +79,6 @@ def test_an_annotation_tools_export_of_the_tasks_is_imported(job, tmp_path):
     (tmp_path / "project.json").write_text(json.dumps(rows))
     assert f"{len(rows)} pairs" in human("import", tmp_path, tmp_path / "project.json")
     assert pairs_in(tmp_path)[1] == {("good", "poor")}
-    del rows[1]["data"]["task_id"]
-    (tmp_path / "project.json").write_text(json.dumps(rows))
-    with pytest.raises(DataError, match="row 2 has no task_id"):
-        import_human(tmp_path, [tmp_path / "project.json"])
 
 
 def test_a_model_that_the_raters_find_worse_is_marked_until_they_change_their_ratings(job, tmp_path):
@@ -91,6 +86,15 @@ def test_a_model_that_the_raters_find_worse_is_marked_until_they_change_their_ra
     assert "worse than its baseline" in rate(tmp_path, "poor") and harm_of(job / "round-2")
     assert all(is_evaluation_prompt(row) for row in pairs_in(tmp_path)[0])
     assert "Warning" not in rate(tmp_path, "good") and not harm_of(job / "round-2")
+
+
+def test_the_import_does_not_promise_to_stop_a_model_that_has_moved(job, tmp_path):
+    human("export", job, "--output", tmp_path)
+    moved = job.rename(job.with_name("moved"))
+    try:
+        assert "can still be deployed" in rate(tmp_path, "poor")
+    finally:
+        moved.rename(job)
 
 
 def test_a_table_rolls_such_a_model_back_and_does_not_deploy_it_again(tmp_path, tiny_model):

@@ -62,7 +62,7 @@ def test_raters_get_tasks_in_another_order_and_nothing_that_tells_whose_they_are
 
 def test_the_table_and_the_page_show_the_same_responses(exported):
     rows = list(csv.DictReader(io.StringIO((exported / "raters" / "tasks.csv").read_text(), newline="")))
-    assert [row["task_id"] for row in rows] == [f"t{i:03d}" for i in range(1, 7)]
+    assert [row["task_id"][:4] for row in rows] == [f"t{i:03d}" for i in range(1, 7)]
     page = (exported / "raters" / "rating.html").read_text()
     for row in rows:
         for letter in "abc":
@@ -105,11 +105,12 @@ def test_answers_come_back_to_the_systems_whatever_the_order(exported):
     assert summary["best_agreement"] is None  # nothing varies
     assert "quick-fox" in page.read_text()
     lines = (exported / "ratings.jsonl").read_text().splitlines()
-    assert json.loads(lines[0]) == {"rater": "ann", "task": "t001", "quality": [1, 5, 3], "best": 1}
+    first = next(iter(json.loads((exported / "key.json").read_text())["tasks"]))
+    assert json.loads(lines[0]) == {"rater": "ann", "task": first, "quality": [1, 5, 3], "best": 1}
 
 
 def test_a_crowd_platforms_table_gives_the_same_result(exported):
-    data = answers(exported, "ann", lambda name: ((2, 4, 4), None if name == "t001" else 2))
+    data = answers(exported, "ann", lambda name: ((2, 4, 4), None if name.startswith("t001") else 2))
     own, _ = import_human(exported, [_saved(exported, "a.json", data)])
     sink = io.StringIO()
     writer = csv.writer(sink)
