@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -30,12 +32,24 @@ def view(
     """Browse prompts, responses, rewards, pairs and failures in a local web page, even during a run."""
     from rayflow.viewer.server import open_server
 
-    with open_server(directory, port) as server, contextlib.suppress(KeyboardInterrupt):
+    with (
+        open_server(directory, port) as server,
+        _opened_in_browser(server.url) if open_browser else contextlib.nullcontext(),
+        contextlib.suppress(KeyboardInterrupt),
+    ):
         typer.echo(f"Serving {directory} at {server.url} (Ctrl-C stops)")
-        if open_browser:
-            import threading
-            import webbrowser
-
-            # A browser in the terminal would keep the server from answering it.
-            threading.Thread(target=webbrowser.open, args=(server.url,), daemon=True).start()
         server.serve_forever()
+
+
+@contextlib.contextmanager
+def _opened_in_browser(url: str) -> Iterator[None]:
+    """Through a page that only its owner can read, because every user can read a browser's command line."""
+    import tempfile
+    import threading
+    import webbrowser
+
+    with tempfile.NamedTemporaryFile("w", prefix="rayflow-view-", suffix=".html") as page:
+        print(f'<meta http-equiv="refresh" content="0; url={url}">', file=page, flush=True)
+        # A browser in the terminal would keep the server from answering it.
+        threading.Thread(target=webbrowser.open, args=(Path(page.name).as_uri(),), daemon=True).start()
+        yield

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import hashlib
 import html
-import http.client
 import json
 import os
 import re
@@ -29,6 +28,7 @@ from rayflow.core.rows import Accepted, Candidates, PreferencePairs, Prompt, Rea
 from rayflow.core.schema import schema_of, view
 from rayflow.storage.artifact import Artifact, Marker, Tally
 from rayflow.storage.files import write_json
+from tests.viewer.conftest import Site
 
 STAGES = {
     "01-prompts": Prompt,
@@ -63,8 +63,8 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
         command = [sys.executable, "-m", "rayflow", "view", str(root), "--port", "0"]
         process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         try:
-            port = int(re.search(r"127\.0\.0\.1:(\d+)/", process.stdout.readline())[1])
-            fetch(port, "/")
+            site = Site(re.search(r"http://\S+", process.stdout.readline())[0])
+            fetch(site, "/")
             found = {"cold_start_seconds": round(time.monotonic() - begin, 2)}
             paths = {
                 "first_page": "/",
@@ -74,9 +74,9 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
                 "common_search": "/?q=word7",
                 "failed": "/?show=failed",
             }
-            found |= {f"{name}_seconds": fetch(port, path)["seconds"] for name, path in paths.items()}
+            found |= {f"{name}_seconds": fetch(site, path)["seconds"] for name, path in paths.items()}
             if not arguments.no_full_search:
-                found["full_search"] = fetch(port, f"/?q={_NEEDLE}")
+                found["full_search"] = fetch(site, f"/?q={_NEEDLE}")
                 assert found["full_search"]["num_found"] == 1
         finally:
             process.terminate()
@@ -91,15 +91,12 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     }
 
 
-def fetch(port: int, path: str) -> dict[str, Any]:
+def fetch(site: Site, path: str) -> dict[str, Any]:
     """A page, with the requests that go on with its search until it is full or the run is at its end."""
     times, num_found = [], 0
     while path and num_found < 20:
         begin = time.monotonic()
-        connection = http.client.HTTPConnection("127.0.0.1", port)
-        connection.request("GET", path)
-        response = connection.getresponse()
-        page = response.read().decode()
+        response, page = site.request(path)
         assert response.status == 200 and "notice problem" not in page, page
         times.append(time.monotonic() - begin)
         num_found += page.count("<article")

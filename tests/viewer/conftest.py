@@ -9,6 +9,7 @@ import re
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -18,14 +19,17 @@ from tests.viewer import example
 
 
 class Site:
-    """A viewer on a free port."""
+    """A viewer on a free port, for someone who has opened the address that it printed."""
 
-    def __init__(self, port: int) -> None:
-        self.port, self.url = port, f"http://127.0.0.1:{port}"
+    def __init__(self, printed: str) -> None:
+        self.printed, self.port = printed, urlsplit(printed).port
+        self.url, self.cookie = f"http://127.0.0.1:{self.port}", ""
+        response, _ = self.request(printed.removeprefix(self.url) + "&part=report", "HEAD")
+        self.cookie = response.headers["Set-Cookie"].partition(";")[0]
 
     def request(self, path: str, method: str = "GET", **headers: str) -> tuple[http.client.HTTPResponse, str]:
         with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port)) as connection:
-            connection.request(method, path, headers=headers)
+            connection.request(method, path, headers={"Cookie": self.cookie} | headers)
             response = connection.getresponse()
             return response, response.read().decode()
 
@@ -63,7 +67,7 @@ def served(root: Place) -> Iterator[Site]:
     with open_server(root, 0) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
-            yield Site(server.server_address[1])
+            yield Site(server.url)
         finally:
             server.shutdown()
 

@@ -39,6 +39,7 @@ def page(browser, site):
     page.on(
         "request", lambda request: request.url.startswith((site.url, "data:")) or wrong.append(request.url)
     )
+    page.goto(site.printed)
     yield page
     page.close()
     assert wrong == []

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import queue
 import re
 import signal
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
+from rayflow.cli.view import _opened_in_browser
 from rayflow.errors import ArtifactError, ConfigError, MissingPackageError
 from rayflow.viewer import query
 from rayflow.viewer.server import open_server
@@ -19,10 +22,30 @@ from tests.viewer.conftest import Site, ids_on, text_of
 
 def test_only_a_local_name_is_answered(site):
     for host in ("localhost:9000", "[::1]", "127.0.0.1"):
-        assert site.request("/", Host=host)[0].status == 200
+        assert site.request(site.printed.removeprefix(site.url), Host=host)[0].status == 200
     for host in ("example.org", "localhost.example.org", f"127.0.0.1.example.org:{site.port}", ""):
         response, page = site.request("/whole/", Host=host)
-        assert response.status == 403 and "What is" not in page
+        assert response.status == 403 and "What is" not in page and "token=" not in page
+
+
+def test_only_a_request_with_the_token_is_answered(site, runs, serve):
+    name, _, token = site.cookie.partition("=")
+    assert ids_on(site.request(f"/whole/?token={token}", Cookie="")[1])
+    assert ids_on(site.request("/whole/", Cookie=f'other="a {{b}}"; {site.cookie}')[1])
+    others = ("", f"{name}=", f"{name}=é", site.cookie[:-1], f"{name}={serve(runs).cookie.partition('=')[2]}")
+    for path in ("/", "/whole/", "/whole/?token=", "/whole/?token=%ff", "/whole/?part=status", "/none/"):
+        for response, page in (site.request(path, Cookie=cookie) for cookie in others):
+            assert (response.status, response.headers["Set-Cookie"]) == (403, None)
+            assert page == "Open the address that `rayflow view` has printed, with its token.\n"
+
+
+def test_the_token_is_not_on_the_command_line_of_the_browser(site, monkeypatch):
+    opened = queue.Queue()
+    monkeypatch.setattr("webbrowser.open", opened.put)
+    with _opened_in_browser(site.printed):
+        page = Path(opened.get().removeprefix("file://"))
+        assert site.printed in page.read_text() and page.stat().st_mode & 0o077 == 0
+    assert not page.exists()
 
 
 def test_nothing_can_be_written_and_no_inline_script_is_allowed(site):
@@ -92,8 +115,8 @@ def test_the_command_serves_until_ctrl_c_and_its_first_page_imports_nothing_slow
     command = [sys.executable, "-c", code, "view", str(runs / "compared"), "--port", "0"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
-            port = re.search(r"http://127\.0\.0\.1:(\d+)/", process.stdout.readline())[1]
-            assert ids_on(Site(int(port)).get("/"))
+            printed = re.search(r"http://127\.0\.0\.1:\S+", process.stdout.readline())[0]
+            assert ids_on(Site(printed).get("/"))
         finally:
             process.send_signal(signal.SIGINT)
         assert (process.stdout.read(), process.wait()) == ("[]\n", 0)
