@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from rayflow.core.options import KindOptions
-from rayflow.errors import MissingPackageError
+from rayflow.errors import ConfigError, MissingPackageError
 from rayflow.tracking.base import TrackedRun
+
+_EXPOSED = (
+    "track: the Trackio Space is public, and would show the full configuration. Make it private on the Hub, name "
+    "another Space, or set track.private: false."
+)
 
 
 class Trackio:
@@ -21,8 +28,8 @@ class Trackio:
             project: the Trackio project that the run belongs to.
             space: a Hugging Face Space, such as "name/curves", created if needed with the token from `hf auth
                 login`. If unset, TRACKIO_SPACE_ID, or else local storage in TRACKIO_DIR.
-            private: whether a new Space and its storage are private. The Space receives the full configuration. An
-                existing Space keeps its visibility.
+            private: whether the Space, which receives the full configuration, must be private. A new Space and its
+                storage are then private, and an existing public Space is an error.
         """
 
         kind: str = "trackio"
@@ -36,20 +43,43 @@ class Trackio:
         self._last = 0
 
     def check(self) -> None:
-        """Look for the package.
+        """Look for the package, and at the Space.
 
         Raises:
             MissingPackageError: Trackio is not installed.
+            ConfigError: the Space is public.
         """
         try:
             import trackio  # noqa: F401
         except ImportError:
             raise MissingPackageError.of("trackio", "track: trackio", "trackio") from None
+        try:
+            is_exposed = self._is_exposed()
+        except (
+            Exception
+        ):  # a Hub that is down costs no run, and `start` sends nothing before it has an answer
+            return
+        if is_exposed:
+            raise ConfigError(_EXPOSED)
+
+    def _is_exposed(self) -> bool:
+        from huggingface_hub import HfApi
+        from huggingface_hub.errors import RepositoryNotFoundError
+
+        space = self.options.space or os.environ.get("TRACKIO_SPACE_ID")
+        if not space or not self.options.private:
+            return False
+        api = HfApi()
+        with suppress(RepositoryNotFoundError):
+            return not api.space_info(space if "/" in space else f"{api.whoami()['name']}/{space}").private
+        return False
 
     def start(self, run: TrackedRun, known: str | None) -> str:
         """Begin a run of this name, or go on with the last one."""
         import trackio
 
+        if self._is_exposed():
+            raise ConfigError(_EXPOSED)
         self._run = trackio.init(
             project=self.options.project,
             name=known or run.name,

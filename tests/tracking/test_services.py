@@ -12,10 +12,12 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
+from huggingface_hub.errors import RepositoryNotFoundError
 from rich.console import Console
 
 from rayflow.config import RunConfig
@@ -159,6 +161,50 @@ def test_trackio_gets_every_step_and_the_summary(settings: dict, monkeypatch: py
     assert [step for step, _ in run.history] == [1, 2, 3, 3]
     rate = read_json(config.root / "summary.json")["evaluation"]["win_rate"]
     assert run.history[-1][1]["summary/evaluation.win_rate"] == rate
+
+
+@pytest.fixture
+def trackio(monkeypatch: pytest.MonkeyPatch) -> FakeTrackio:
+    """With a Hub that has the Spaces me/public and me/private, and that fails on me/down."""
+
+    def space_info(space: str) -> SimpleNamespace:
+        if space == "me/down":
+            raise ConnectionError("the Hub is down")
+        if space not in ("me/public", "me/private"):
+            raise RepositoryNotFoundError(space, response=MagicMock(headers={}))
+        return SimpleNamespace(private=space == "me/private")
+
+    hub = SimpleNamespace(space_info=space_info, whoami=lambda: {"name": "me"})
+    monkeypatch.setattr("huggingface_hub.HfApi", lambda: hub)
+    monkeypatch.setitem(sys.modules, "trackio", fake := FakeTrackio())
+    return fake
+
+
+@pytest.mark.parametrize("space", ["me/public", "public", None])
+def test_a_public_space_is_refused(
+    space: str | None, trackio: FakeTrackio, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TRACKIO_SPACE_ID", "me/private" if space else "me/public")
+    tracker = Trackio(Trackio.Config(space=space))
+    for step in (tracker.check, lambda: tracker.start(TrackedRun("mine", Path(), {}), None)):
+        with pytest.raises(ConfigError, match="Space is public"):
+            step()
+    assert trackio.runs == []
+
+
+@pytest.mark.parametrize(("space", "private"), [("me/private", True), ("me/new", True), ("me/public", False)])
+def test_any_other_space_gets_the_run(space: str, private: bool, trackio: FakeTrackio) -> None:
+    tracker = Trackio(Trackio.Config(space=space, private=private))
+    tracker.check()
+    assert tracker.start(TrackedRun("mine", Path(), {}), None) == "mine" and trackio.private is private
+
+
+def test_a_hub_that_is_down_stops_no_run_and_the_space_gets_nothing(trackio: FakeTrackio) -> None:
+    tracker = Trackio(Trackio.Config(space="me/down"))
+    tracker.check()
+    with pytest.raises(ConnectionError):
+        tracker.start(TrackedRun("mine", Path(), {}), None)
+    assert trackio.runs == []
 
 
 @pytest.mark.parametrize("kind", ["wandb", "trackio"])
