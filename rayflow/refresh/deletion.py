@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import sys
 import time
-from collections.abc import Iterator
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from rayflow.config.refresh import INITIAL_DAY
 from rayflow.core.rows import Prompt
 from rayflow.core.schema import schema_of
-from rayflow.pipeline.rounds.history import ROUND_NAME
+from rayflow.pipeline.plans.held_out import EVALUATION, VALIDATION
+from rayflow.pipeline.reward_job import stored_rows
+from rayflow.pipeline.rounds.history import ROUND_NAME, round_folders
 from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.quotes import Quotes
 from rayflow.refresh.retention import ERASED, trained_versions, training_run
-from rayflow.refresh.table.changes import Attempt
+from rayflow.refresh.table.changes import DAYS, EARLIER, PENDING, TODO, Attempt
 from rayflow.refresh.table.deleted import keys_of, text_key
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.held_out import day_file, stored_days, write_rows
@@ -21,13 +25,23 @@ from rayflow.refresh.todo import read_back
 from rayflow.sources.columns.paths import MISSING, value_at
 from rayflow.sources.dedup import normalized
 from rayflow.sources.prompt_template import cell
-from rayflow.storage.files import write_json
+from rayflow.storage.files import read_json, write_json
 from rayflow.storage.paths import Place, delete, names_in
 
 _PROMPT_COLUMNS = schema_of(Prompt).names
 _OF_RUN = ("config.yaml", "run.json", "summary.json", "verdict.json", "removed.json", "rounds.json", ERASED)
 _OF_TRAIN_STAGE = ("model", "stage.json", "manifest.json", "metrics.jsonl")
-_OF_ATTEMPT = ("run", "rescore", "dropped.jsonl", "report.html")
+_OF_ATTEMPT = (
+    *("config.yaml", "plan.json", "done.json", "carried.txt", "restored.txt"),
+    *(TODO, PENDING, DAYS, EARLIER),
+)
+_OF_SUMMARY = (
+    *("schema_version", "rayflow_version", "name", "created", "method", "method_name", "model", "reward"),
+    *("missing", "evaluation", "training", "timings", "total_seconds", "gpu_hours", "spend", "versions"),
+)
+"""These four name what stays, so that a new file or section goes unless it is known to hold no rows."""
+_PAGES = ("report.html", "summary.json", "dropped.jsonl")
+_OF_TABLE = ("report.html", "summary.json", "version-details.json")
 
 
 @dataclass(frozen=True)
@@ -37,7 +51,7 @@ class RowFilter:
     text: str
     column: str | None = None
 
-    def matches(self, row: Prompt, responses: list[str]) -> bool:
+    def matches(self, row: Prompt, responses: Sequence[str]) -> bool:
         wanted = normalized(self.text)
         if self.column is not None:
             columns = row.columns
@@ -55,8 +69,10 @@ class Matches:
         prompts: the last message of each, by `text_key`.
         keys: what `deleted.txt` keeps of them.
         ids, files: those that are rows of the table, and the data files that hold them.
-        first_version: the earliest version since which any of them was stored.
+        first_version: the earliest version since which any of them was stored or quoted.
         first_trained: the same, of the table's rows alone; 0 for `refresh.initial_data`.
+        quotes: the texts by which a sentence is known to quote them.
+        is_quoted: whether a report or the history has the text. Its row may be gone, or may never have been readable.
     """
 
     prompts: dict[str, str] = field(default_factory=dict)
@@ -65,36 +81,55 @@ class Matches:
     files: set[str] = field(default_factory=set)
     first_version: int = 0
     first_trained: int | None = None
+    quotes: Quotes = Quotes()
+    is_quoted: bool = False
 
 
 def find_rows(folder: RefreshFolder, wanted: RowFilter) -> Matches:
-    """In every data file of the table, the held-out rows, and the prompts that wait to be computed."""
-    table, found = PreferenceTable(folder.table), Matches()
+    """In every data file of the table, the held-out rows, the prompts that wait to be computed, and the trainings."""
+    table, found, values = PreferenceTable(folder.table), Matches(), set[str]()
+
+    def take(row: Prompt, responses: Sequence[str] = ()) -> bool:
+        if is_wanted := wanted.matches(row, responses):
+            found.prompts[text_key(row)] = row.question
+            found.keys.update(keys_of(row, wanted.text))
+            values.update(_values(row))
+        return is_wanted
+
     for _, row in table.stored_rows([*_PROMPT_COLUMNS, "responses", "thoughts"]):
-        if wanted.matches(prompt := _prompt(row), [*row["responses"], *(row["thoughts"] or ())]):
-            found.prompts[text_key(prompt)] = prompt.question
-            found.keys.update(keys_of(prompt, wanted.text))
-    versions = [table.head]
+        take(_prompt(row), [*row["responses"], *(row["thoughts"] or ())])
+    versions, trained = [table.head], []
     for path, day in _prompt_files(folder):
-        own = [row for row in read_back(path) if wanted.matches(row, [])]
-        found.prompts |= {text_key(row): row.question for row in own}
-        found.keys.update(key for row in own for key in keys_of(row, wanted.text))
-        versions += [folder.day_record(day).get("first_version", 0)] if own else []
+        if sum(map(take, read_back(path))):
+            versions.append(folder.day_record(day).get("first_version", 0))
+    # A training outlives the versions that it has read, and has its own copy of the evaluation prompts.
+    for version, run in _runs(folder):
+        for stage, since in (("prompts", trained), (VALIDATION, versions), (EVALUATION, versions)):
+            if sum(map(take, stored_rows(run, stage))):
+                since.append(version)
     # A prompt goes with all its rows, also those of an old version in which the text does not occur.
-    by_attempt, trained = table.versions_by_attempt(), []
+    by_attempt, computed = table.versions_by_attempt(), []
     for file, row in table.stored_rows([*_PROMPT_COLUMNS, "attempt"]):
-        if text_key(_prompt(row)) in found.prompts:
+        if text_key(prompt := _prompt(row)) in found.prompts:
             found.ids.add(row["prompt_id"])
             found.files.add(file)
-            trained.append(by_attempt.get(row["attempt"], table.head))
+            computed.append(by_attempt.get(row["attempt"], table.head))
+        else:
+            values.difference_update(_values(prompt))
     # Retention may have removed the version in which a row was first computed.
     for day in (INITIAL_DAY, *folder.finished_days()):
         if found.ids.intersection(folder.day_ids(day) or ()):
-            trained.append(0 if day == INITIAL_DAY else folder.day_record(day)["first_version"])
+            computed.append(0 if day == INITIAL_DAY else folder.day_record(day)["first_version"])
     for record in folder.records():
-        if record.version in trained and record.counts["todo"].keys() - {"new"}:
-            trained += [each.version for each in folder.records()[:1] if each.removed]
-    found.first_version, found.first_trained = min(versions + trained), min(trained, default=None)
+        if record.version in computed and record.counts["todo"].keys() - {"new"}:
+            computed += [each.version for each in folder.records()[:1] if each.removed]
+    trained += computed
+    # A column's value, such as a number, would be found in any report.
+    named = Quotes(normalized(wanted.text) if wanted.column is None else "")
+    quoting = [version for version, page in _pages(folder, by_attempt) if named.are_in_file(page)]
+    found.quotes = replace(named, values=values)
+    found.is_quoted = bool(quoting) or named.are_in_history(folder)
+    found.first_version, found.first_trained = min(versions + trained + quoting), min(trained, default=None)
     return found
 
 
@@ -105,18 +140,29 @@ def erase_copies(folder: RefreshFolder, found: Matches) -> list[int]:
     """
     table = PreferenceTable(folder.table)
     versions = table.versions_by_attempt()
+    found.quotes.erase(folder, [run for _, run in _runs(folder)])
+    for name in _OF_TABLE:
+        _remove(folder.root / name)
+    for unfinished in (
+        *(each for name in _OF_TABLE for each in folder.root.glob(f".{name}.*")),
+        *folder.held_out.glob(".*"),
+        *folder.rewards.glob("work-*"),
+        *table.unfinished_files(),
+    ):
+        _remove(unfinished)
     for attempt in _attempts(folder):
         if versions.get(attempt.name, found.first_version) >= found.first_version:
             if not attempt.done:
                 attempt.finish({"abandoned": "rows were deleted"})
-            for name in _OF_ATTEMPT:
+            for name in set(names_in(attempt.folder)).difference(_OF_ATTEMPT):
                 _remove(attempt.folder / name)
     for version in trained_versions(folder):
         if version >= found.first_version:
             _erase_run(training_run(folder, version))
-            delete(folder.pool(version))
     delete(folder.root / "exports")
-    _remove(folder.root / "report.html")
+    for pool in folder.held_out.glob("version-*"):
+        if int(pool.name.removeprefix("version-")) >= found.first_version:
+            delete(pool)
     lost = [
         record.version
         for record in folder.records()
@@ -140,6 +186,9 @@ def _erase_run(run: Place) -> None:
         elif name.endswith("-train"):
             for inner in set(names_in(run / name)).difference(_OF_TRAIN_STAGE):
                 _remove(run / name / inner)
+        elif name == "summary.json":
+            summary = read_json(run / name)
+            write_json(run / name, {key: summary[key] for key in _OF_SUMMARY if key in summary})
         elif name not in _OF_RUN:
             _remove(run / name)
 
@@ -155,6 +204,20 @@ def _attempts(folder: RefreshFolder) -> list[Attempt]:
     return [Attempt(folder.attempts / name) for name in names_in(folder.attempts) if name[0].isdigit()]
 
 
+def _runs(folder: RefreshFolder) -> Iterator[tuple[int, Place]]:
+    """Every training run and each of its rounds, with its version."""
+    for version in trained_versions(folder):
+        run = training_run(folder, version)
+        yield from ((version, each) for each in (run, *round_folders(run)))
+
+
+def _pages(folder: RefreshFolder, by_attempt: dict[str, int]) -> Iterator[tuple[int, Place]]:
+    """The reports that retention keeps for ever, each with its version."""
+    attempts = ((by_attempt.get(each.name, sys.maxsize), each.folder) for each in _attempts(folder))
+    for version, place in (*attempts, *_runs(folder)):
+        yield from ((version, place / name) for name in _PAGES if (place / name).is_file())
+
+
 def _prompt_files(folder: RefreshFolder) -> Iterator[tuple[Place, str]]:
     """Each with its day."""
     yield from ((day_file(folder, day), day) for day in stored_days(folder))
@@ -167,6 +230,10 @@ def _prompt(row: dict[str, Any]) -> Prompt:
     return Prompt(
         **{name: row[name] for name in _PROMPT_COLUMNS} | {"messages": tuple(row["messages"] or ())}
     )
+
+
+def _values(row: Prompt) -> set[str]:
+    return set(map(normalized, _texts([row.prompt, row.messages, row.target, row.columns]))) - {""}
 
 
 def _texts(value: Any) -> Iterator[str]:

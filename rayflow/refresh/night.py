@@ -53,7 +53,7 @@ from rayflow.refresh.report.text import health_text
 from rayflow.refresh.retention import clean_models, is_model_removed, is_run_gone
 from rayflow.refresh.reward.feedback import FeedbackStep
 from rayflow.refresh.reward.serving import read_checks, with_served_reward
-from rayflow.refresh.table.held_out import with_held_out_pool
+from rayflow.refresh.table.held_out import with_held_out_pool, without_deleted
 from rayflow.runtime.signals import exit_code, stoppable
 from rayflow.storage.lease import Lease
 
@@ -274,7 +274,9 @@ class Night:
         config = with_training_reading(
             config_of_day(self._config, self._folder.record(version).date or self._date)
         )
-        return with_held_out_pool(config, self._folder, version) if self._config.pools_held_out else config
+        if self._config.pools_held_out:
+            config = with_held_out_pool(config, self._folder, version)
+        return without_deleted(config, self._folder, version)
 
     def _has_no_rows(self, training: Training) -> bool:
         if is_empty := training.plan.rows.ids == frozenset():

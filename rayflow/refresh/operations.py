@@ -166,16 +166,20 @@ def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool, console: 
     training = Lease(folder.lease / "training", RefreshOptions().lease_seconds)
     with _table_lease(folder, "a deletion", console) as lease, training.held("a deletion", console.print):
         found = find_rows(folder, wanted)
-        if not found.prompts:
+        if not (found.prompts or found.is_quoted):
             raise ConfigError(f"No row of {folder.root} matches, so nothing was deleted.")
-        prompts = words.count(len(found.prompts), "prompt")
+        prompts = words.count(len(found.prompts), "prompt") if found.prompts else "quotes of the text"
         if not is_confirmed:
             for text in list(found.prompts.values())[:_NUM_LISTED]:
                 console.print(f"  {text[-200:]!r}", markup=False, highlight=False, soft_wrap=True)
             raise ConfigError(f"Found {prompts}. Nothing was deleted: add --yes to erase them for good.")
-        folder.add_deleted(found.keys)
-        _write_without(folder, found.ids, lease)
+        if found.prompts:
+            folder.add_deleted(found.keys)
+            _write_without(folder, found.ids, lease)
         lost = erase_copies(folder, found)
+    if not found.prompts:
+        quoted = "Deleted quotes of the text. No stored row has it, but an earlier model may have learned from one."
+        return _done(folder, entry, console, quoted, table=_current(folder))
     told = [f"Deleted {prompts}. Later refreshes skip them, also if a file still has them."]
     if lost:
         told.append(f"These versions held them, and can no longer be read or restored: {_numbers(lost)}.")

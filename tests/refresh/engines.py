@@ -48,6 +48,13 @@ def flaky(prompt: str, response: str) -> float:
     return cheerful(prompt, response)
 
 
+def quoting(prompt: str, response: str) -> float:
+    """The tests' reward, whose error on a prompt with a # quotes what follows it."""
+    if "#" in prompt:
+        raise ValueError(f"cannot parse: {prompt.partition('#')[2]}")
+    return unsteady(prompt, response)
+
+
 def unsteady(prompt: str, response: str) -> float:
     """The tests' reward, as a server that breaks: times REWARD_SCALE, plus REWARD_SHIFT; always low for "junk"."""
     from tests.pipeline.conftest import cheerful

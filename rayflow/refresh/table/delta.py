@@ -221,10 +221,21 @@ class PreferenceTable:
             with path.open("rb") as source:
                 try:
                     file = pq.ParquetFile(source)
-                except pa.ArrowInvalid:  # of an interrupted write, which `vacuum` removes
+                except pa.ArrowInvalid:  # see `unfinished_files`
                     continue
                 for batch in file.iter_batches(BATCH_ROWS, columns=columns):
                     yield from ((name, dict.fromkeys(columns) | row) for row in batch.to_pylist())
+
+    def unfinished_files(self) -> Iterator[Place]:
+        """What interrupted writes have left: files without a footer, whose rows cannot be searched."""
+        in_use = set(self.data_files(self.head))
+        for path in self.folder.glob("date=*/policy=*/*.parquet"):
+            try:
+                with path.open("rb") as source:
+                    pq.read_metadata(source)
+            except pa.ArrowInvalid:
+                if "/".join(str(path).split("/")[-3:]) not in in_use:
+                    yield path
 
     def replace(
         self,

@@ -14,7 +14,7 @@ from rayflow.config.refresh import INITIAL_DAY, RefreshConfig, for_date
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import DataError
 from rayflow.refresh.corrections import with_first_template
-from rayflow.refresh.days import Days, has_prompts
+from rayflow.refresh.days import Days, has_prompts, has_rows
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.deleted import DeletedRows, text_key
 from rayflow.refresh.table.recipe import TODO_LAYOUT
@@ -87,12 +87,31 @@ def with_held_out_pool(config: RefreshConfig, folder: RefreshFolder, version: in
     rows += heapq.nsmallest(bound - bound // 2, earlier, key=lambda row: row.prompt_id)
     if not rows:
         return config
-    path = folder.pool(version) / f"held-out-{fingerprint({'rows': list(map(line, rows))})[:8]}.jsonl"
+    return _with_source(config, "evaluation", rows, folder.pool(version))
+
+
+def without_deleted(config: RefreshConfig, folder: RefreshFolder, version: int) -> RefreshConfig:
+    """The configuration whose training copies no deleted row from the files of held-out prompts."""
+    if not (keys := folder.deleted_keys()):
+        return config
+    deleted = DeletedRows(keys)
+    for part in ("evaluation", "validation"):
+        source = getattr(config.prompts, part)
+        rows = list(_usable(source)) if source and has_rows(source) else []
+        if any(row in deleted for row in rows):
+            config = _with_source(
+                config, part, [row for row in rows if row not in deleted], folder.pool(version)
+            )
+    return config
+
+
+def _with_source(config: RefreshConfig, part: str, rows: list[Prompt], pool: Place) -> RefreshConfig:
+    path = pool / f"held-out-{fingerprint({'rows': list(map(line, rows))})[:8]}.jsonl"
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         write_rows(path, rows)
     source = PromptSource.model_validate({"path": str(path), "layout": {"kind": TODO_LAYOUT}, "chat": False})
-    return config.model_copy(update={"prompts": config.prompts.model_copy(update={"evaluation": source})})
+    return config.model_copy(update={"prompts": config.prompts.model_copy(update={part: source})})
 
 
 def stored_days(folder: RefreshFolder) -> list[str]:
