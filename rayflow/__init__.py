@@ -12,7 +12,7 @@ For example::
     again = run.select(beta=0.1, name="again")
     rayflow.score({"kind": "math"}, {"question": "What is 2 + 3?", "answer": "5"}, ["#### 5"])
     night = rayflow.refresh("nightly.yaml", date="2026-12-01")
-    rayflow.submit("mine.yaml", address="http://head:8265").wait()
+    rayflow.submit("mine.yaml", address="http://127.0.0.1:8265").wait()
 
 `rayflow.rejection_sample` is the paper's Algorithm 1 on plain arrays. An error that you can fix is a
 `rayflow.RayflowError`; its subclasses are in `rayflow.errors`.

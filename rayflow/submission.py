@@ -70,7 +70,8 @@ def submit(
 
     Raises:
         ConfigError, DataError: the configuration or a file cannot be used or sent.
-        JobError: the job server does not answer or refuses, or another job works in the run's directory.
+        JobError: the job server does not answer or refuses, the token would travel unencrypted, or another job works
+            in the run's directory.
     """
     from rayflow.cluster.submit import SubmitOptions
 

@@ -32,7 +32,7 @@ def test_a_job_is_submitted_with_more_samplers_and_then_refreshed(tiny_model, tm
     with ray_head(token=None, num_cpus=5) as head:
 
         def typed(line, *more):
-            line = line.replace("http://head:8265", head.url).replace("/shared", str(tmp_path))
+            line = line.replace("http://127.0.0.1:8265", head.url).replace("/shared", str(tmp_path))
             command = [sys.executable, "-m", *shlex.split(line, comments=True), *more]
             done = subprocess.run(command, capture_output=True, text=True, env=head.env, timeout=900)
             assert done.returncode == 0, done.stdout + done.stderr

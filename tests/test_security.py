@@ -18,8 +18,9 @@ import yaml
 from rayflow.config import PromptSource, RunConfig, load_config
 from rayflow.core.registry import resolve
 from rayflow.errors import ConfigError, DataError, ModelError
-from rayflow.pipeline.runners.ray.auth import is_loopback, keep_token_private, make_private_token, token_path
+from rayflow.pipeline.runners.ray.auth import keep_token_private, make_private_token, token_path
 from rayflow.report.run_report import report
+from rayflow.runtime.cleartext import is_loopback
 from rayflow.sources.read import read
 from tests.pipeline.conftest import prompt_file, settings  # noqa: F401
 from tests.pipeline.helpers import run_data, tables

@@ -1,6 +1,7 @@
 """The nightly refresh from Airflow 3, on a Ray cluster. The Airflow worker only submits the job and waits.
 
 The worker needs rayflow with its extra `ray`, the project's directory, and RAY_AUTH_TOKEN in its environment.
+The address below is plain HTTP inside Kubernetes, so it also needs RAYFLOW_TRUSTED_HOSTS=rayflow-head-svc.
 """
 
 from datetime import UTC, datetime, timedelta

@@ -19,6 +19,7 @@ from typing import Any
 os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
 
 from rayflow.errors import JobError
+from rayflow.runtime.cleartext import cleartext_objection
 from rayflow.runtime.secrets import MODE, find_token
 
 _LOST_AFTER_S = 300.0
@@ -50,12 +51,14 @@ class JobServer:
         address: its URL; None takes RAY_API_SERVER_ADDRESS, or the port 8265 of this machine.
 
     Raises:
-        JobError: nothing answers there, or it refuses the token.
+        JobError: nothing answers there, it refuses the token, or the token would travel unencrypted.
     """
 
     def __init__(self, address: str | None = None) -> None:
         self.address = url_of(address)
         if find_token() is not None:
+            if objection := cleartext_objection(self.address):
+                raise JobError(objection)
             os.environ.setdefault(MODE, "token")  # before Ray is imported, which reads it once
         with _answers(self.address), _only_address():
             self._client = _client(self.address)

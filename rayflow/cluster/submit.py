@@ -20,6 +20,7 @@ from rayflow.config import JobConfig
 from rayflow.config.job_kinds import JOB_KINDS, kind_of
 from rayflow.config.refresh import RefreshConfig, checked_date
 from rayflow.errors import ConfigError
+from rayflow.runtime.cleartext import TRUSTED_HOSTS
 from rayflow.runtime.secrets import SEALED, find_token, seal
 from rayflow.storage.paths import as_place
 
@@ -196,6 +197,8 @@ def _environment(options: SubmitOptions) -> dict[str, str]:
                 "alone; its value is taken from this shell (--env) or from the cluster's nodes (--cluster-env)."
             )
     env = {SUBMITTED: "1", "RAY_JOB_STOP_WAIT_TIME_S": str(options.stop_wait_s)}
+    if hosts := os.environ.get(TRUSTED_HOSTS):  # for the job's own requests, such as to a judge
+        env[TRUSTED_HOSTS] = hosts
     if options.cluster_env:
         env[REQUIRED] = ",".join(options.cluster_env)
     if options.env:

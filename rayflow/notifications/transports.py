@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 
 from rayflow.notifications.options import ServerOptions
 from rayflow.redaction import declare_secret, hide
+from rayflow.runtime.cleartext import cleartext_objection
 
 THREAD_PREFIX = "notify-"
 _TRY_AGAIN = 75  # EX_TEMPFAIL
@@ -51,14 +52,17 @@ def url_of(server: ServerOptions) -> str:
     """The URL in the environment.
 
     Raises:
-        DeliveryError: a variable is not set, or holds no URL.
+        DeliveryError: a variable is not set or holds no URL, or a token or password would travel unencrypted.
     """
     for name in filter(None, (server.url_env, server.token_env)):
         if not os.environ.get(name, "").strip():
             raise DeliveryError(f"the environment variable {name} is not set")
     url = os.environ[server.url_env].strip()
     with contextlib.suppress(ValueError):
-        if urlsplit(url).scheme in ("http", "https") and urlsplit(url).hostname:
+        parts = urlsplit(url)
+        if parts.scheme in ("http", "https") and parts.hostname:
+            if (server.token_env or parts.username) and (objection := cleartext_objection(url)):
+                raise DeliveryError(objection.removesuffix("."))
             return url
     raise DeliveryError(f"the environment variable {server.url_env} holds no http:// or https:// URL")
 

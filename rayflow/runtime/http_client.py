@@ -22,6 +22,7 @@ from pydantic import AfterValidator, Field
 from rayflow.core.options import KindOptions
 from rayflow.errors import ConfigError, RewardError, StageError
 from rayflow.redaction import declare_secret, hide, is_secret_parameter
+from rayflow.runtime.cleartext import cleartext_objection
 from rayflow.runtime.http_reply import Outcome, Reply, read_reply
 from rayflow.runtime.waiting import notify, pause
 
@@ -137,7 +138,8 @@ class HttpClient:
         """Look for the token; the server is first asked when there is something to ask.
 
         Raises:
-            ConfigError: the variable that `token_env` names is not set, or cannot be sent in a header.
+            ConfigError: the variable that `token_env` names is not set, or cannot be sent in a header, or would travel
+                unencrypted.
         """
         name = self._options.token_env
         if name is None:
@@ -151,6 +153,8 @@ class HttpClient:
                 f"token_env: the environment variable {name} contains a line break or a character that is not "
                 "printable ASCII. Set it to the token alone."
             )
+        if objection := cleartext_objection(self._url):
+            raise ConfigError(f"token_env: {objection}")
 
     def post(self, body: Body, probe: Body, metered: Metered | None = None) -> Any:
         """The server's answer, parsed.

@@ -64,7 +64,8 @@ with DAG(
 '''
 _SUBMITS = """\
 It submits the job to a Ray cluster and waits. The worker needs `rayflow` on its PATH, the project in the task's `cwd`,
-RAY_API_SERVER_ADDRESS (unless the command has --address) and the cluster's RAY_AUTH_TOKEN."""
+RAY_API_SERVER_ADDRESS (unless the command has --address) and the cluster's RAY_AUTH_TOKEN. If the address is plain
+HTTP on a network that you trust, name its host in RAYFLOW_TRUSTED_HOSTS."""
 _MISSED = {
     "run-once": "Only the latest missed time is run (catchup=False).",
     "run-all": "Every missed time is run, oldest first (catchup=True).",

@@ -14,11 +14,13 @@ from pydantic import field_validator
 from rayflow.core.options import KindOptions
 from rayflow.errors import ConfigError, MissingPackageError
 from rayflow.redaction import hide, is_secret_parameter
+from rayflow.runtime.cleartext import cleartext_objection
 from rayflow.tracking.base import TrackedRun
 
 _MAX_PARAMS = 100
 _MAX_LENGTH = 500
 """Limits of MLflow: parameters in one request, and characters of a value that every version takes."""
+_CREDENTIALS = ("MLFLOW_TRACKING_TOKEN", "MLFLOW_TRACKING_PASSWORD")
 _REQUEST_DEFAULTS = {"MLFLOW_HTTP_REQUEST_MAX_RETRIES": "1", "MLFLOW_HTTP_REQUEST_TIMEOUT": "20"}
 """With MLflow's own defaults, a server that is down blocks a training step for minutes. Steps are sent again later."""
 
@@ -62,12 +64,17 @@ class Mlflow:
 
         Raises:
             MissingPackageError: MLflow is not installed.
-            ConfigError: it cannot use the store, such as its default, a database, without the packages for one.
+            ConfigError: it cannot use the store, such as its default, a database, without the packages for one. Or
+                a token would travel unencrypted.
         """
         try:
             import mlflow
         except ImportError:
             raise MissingPackageError.of("mlflow-skinny", "track: mlflow", "track") from None
+        uri = self.options.uri or mlflow.get_tracking_uri()
+        has_token = urlsplit(uri).password or any(map(os.environ.get, _CREDENTIALS))
+        if has_token and (objection := cleartext_objection(uri)):
+            raise ConfigError(f"track: {objection}")
         try:
             mlflow.MlflowClient(self.options.uri)
         except (mlflow.MlflowException, ImportError) as error:

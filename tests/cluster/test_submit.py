@@ -382,5 +382,3 @@ def test_an_open_server_beyond_loopback_is_warned_of_and_one_with_a_token_is_not
     assert "without a token" in text and "--dashboard-host=127.0.0.1" in text
     monkeypatch.setattr(Open, "allowed", False)
     assert ray_access.warnings_for(f"http://localhost:{served}") == []
-    (text,) = ray_access.warnings_for(f"http://{min(ray_access._own_addresses())}:{served}")
-    assert "unencrypted" in text

@@ -8,12 +8,13 @@ sent: then the run, or the command that submits a job, says so.
 from __future__ import annotations
 
 import contextlib
-import ipaddress
 import os
 import secrets
 import socket
 from pathlib import Path
 from urllib.parse import urlsplit
+
+from rayflow.runtime.cleartext import is_loopback
 
 MODE, TOKEN = "RAY_AUTH_MODE", "RAY_AUTH_TOKEN"
 """Ray's own variables: "token" or "disabled", and the token itself."""
@@ -69,39 +70,18 @@ def open_to_others(dashboard: str | None) -> str:
     )
 
 
-def is_loopback(address: str) -> bool:
-    """Whether a host, "host:port" or URL means this machine alone."""
-    host = address.split("://")[-1].split("/")[0].split("@")[-1]
-    if host.startswith("["):
-        host = host[1 : host.index("]")]
-    elif host.count(":") == 1:
-        host = host.partition(":")[0]
-    if host == "localhost":
-        return True
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return False
-
-
 def warnings_for(url: str) -> list[str]:
     """What to tell a person about the job server at `url`, in sentences; nothing if all is well."""
     parts = urlsplit(url)
     host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
     beyond = not is_loopback(host) or listens_beyond_loopback(port)
-    found = []
-    if beyond and is_open(url):
-        found.append(
-            f"The job server at {url} takes jobs from everyone who can reach it, without a token, and can be reached "
-            "beyond this machine. Start the cluster with RAY_AUTH_MODE=token (`ray get-auth-token --generate`), and "
-            "`ray start` with --dashboard-host=127.0.0.1."
-        )
-    if parts.scheme == "http" and not is_loopback(host) and not is_open(url):
-        found.append(
-            f"The token is sent to {host} unencrypted. Use https, or forward the port (ssh -L, kubectl "
-            "port-forward)."
-        )
-    return found
+    if not (beyond and is_open(url)):
+        return []
+    return [
+        f"The job server at {url} takes jobs from everyone who can reach it, without a token, and can be reached "
+        "beyond this machine. Start the cluster with RAY_AUTH_MODE=token (`ray get-auth-token --generate`), and "
+        "`ray start` with --dashboard-host=127.0.0.1."
+    ]
 
 
 def is_open(url: str) -> bool:

@@ -11,7 +11,7 @@ import psutil
 import pytest
 import yaml
 
-from rayflow.pipeline.runners.ray.auth import is_loopback
+from rayflow.runtime.cleartext import is_loopback
 
 
 def listening(driver):
