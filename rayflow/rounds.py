@@ -143,6 +143,9 @@ class RoundLoop:
             history.put(replace(history.rounds[number - 1], result=replace(result, stamp=stamp_of(plan))))
         history.is_rejudging = False
         history.write(job.root)
+        for number, result in history.results.items():
+            if not (result.untrained or result.is_lost):
+                _show_judgement(job.plan(number))
 
     def _verdict_factor(self) -> float:
         job = self.job
@@ -221,6 +224,7 @@ class RoundLoop:
         result = replace(result, stamp=stamp_of(plan), seconds=seconds, gpu_hours=gpu_hours)
         history.put(replace(history.rounds[number - 1], result=result))
         history.write(job.root)
+        _show_judgement(plan)
         delete_unused(job.root, history)
         left = "" if self._why_stop() else self._budget.time_left()
         self._say(f"{round_line(job.root, history, number)} {left}")
@@ -267,3 +271,8 @@ class RoundLoop:
 
     def _say(self, line: str) -> None:
         self.console.print(verbatim(line.strip()), soft_wrap=True, highlight=False)
+
+
+def _show_judgement(plan: Plan) -> None:
+    """A round's report is written before the job has judged the round, and again with the outcome and the time."""
+    run_report.write_report(run_report.collect(plan), plan.config.root)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.run_dir import is_reused
 from rayflow.pipeline.runners.executors import read_waiting_gpus
 
 
@@ -17,7 +18,7 @@ def gpu_hours(plan: Plan) -> float | None:
         seconds = 0.0
         for stage in step:
             artifact = plan.artifacts[stage.name]
-            if not artifact.committed:
+            if not artifact.committed or is_reused(artifact):
                 continue
             # On Ray the pools of a stream start together, and a manifest has only the time that its stage added.
             seconds = artifact.manifest().seconds + (0.0 if is_local else seconds)

@@ -20,6 +20,7 @@ from rayflow.migrate import door
 from rayflow.migrate.defaults import kept_settings
 from rayflow.pipeline.data_versions import with_data_versions
 from rayflow.pipeline.rounds.history import ROUND_NAME, read_history, round_folders, round_name
+from rayflow.storage.artifact import Artifact
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import PROBE, bucket_lock
 from rayflow.storage.files import read_json, replacing, write_json, writing
@@ -185,6 +186,12 @@ def mark_run(root: Place) -> None:
     if not (marker := root / "run.json").exists():
         facts = {"name": root.name, "created": time.time(), "version": __version__}
         write_json(marker, facts | {"format": door.RUN.number})
+
+
+def is_reused(stage: Artifact) -> bool:
+    """Whether another run has spent the time for a finished stage. Such a copy is older than its own run."""
+    marker = stage.folder.parent / "run.json"
+    return marker.exists() and stage.manifest().started < read_json(marker)["created"]
 
 
 @contextmanager

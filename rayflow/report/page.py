@@ -10,7 +10,7 @@ import json
 import math
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from functools import cache
@@ -25,6 +25,7 @@ from rayflow.core.options import KindOptions
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.estimates import Estimate, read_estimates
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.run_dir import is_reused
 from rayflow.pipeline.runners.executors import LOCAL, read_executors
 from rayflow.pipeline.stages.prompts import SOURCES
 from rayflow.report.spend import SpendSection, spend_section
@@ -120,6 +121,8 @@ class JobReport:
         progress: of a job that is running or was interrupted.
         executors: what ran its stages; empty where that was not recorded.
         spend: on endpoints; None if no request was sent.
+        reused: the stages that another run has computed. Their time is not this job's.
+        round_seconds: of a finished round, the time that its job has stored for it.
     """
 
     name: str
@@ -133,13 +136,21 @@ class JobReport:
     progress: Progress | None = None
     spend: SpendSection | None = None
     executors: tuple[str, ...] = ()
+    reused: Collection[str] = ()
+    round_seconds: float | None = None
+
+    @property
+    def own_timings(self) -> list[StageTiming]:
+        """Of the stages that this job has computed."""
+        return [timing for timing in self.timings if timing.stage not in self.reused]
 
     @property
     def total_seconds(self) -> float:
-        """Wall time of all stages, unfinished ones included."""
-        return sum(timing.seconds for timing in self.timings) + (
-            self.progress.seconds if self.progress else 0
-        )
+        """Wall time of the round, or else of all own stages, unfinished ones included."""
+        if self.round_seconds is not None:
+            return self.round_seconds
+        unfinished = self.progress.seconds if self.progress else 0
+        return sum(timing.seconds for timing in self.own_timings) + unfinished
 
 
 @dataclass(frozen=True)
@@ -218,9 +229,11 @@ def time_card(data: JobReport) -> Card:
     if data.progress:
         detail = "so far, and still running" if data.progress.running else "until it stopped"
         return Card("Wall time", words.duration(data.total_seconds), detail=detail)
-    if not data.timings:
+    if data.round_seconds is not None:
+        return Card("Wall time", words.duration(data.total_seconds), detail="of this round")
+    if not data.own_timings:
         return Card("Wall time")
-    slowest, total = max(data.timings, key=lambda timing: timing.seconds), data.total_seconds
+    slowest, total = max(data.own_timings, key=lambda timing: timing.seconds), data.total_seconds
     share = words.percent(slowest.seconds / total, 0) if total else words.NONE
     return Card("Wall time", words.duration(total), detail=f"{share} of it in {slowest.stage}")
 
@@ -325,6 +338,7 @@ def job_facts(plan: Plan) -> dict[str, Any]:
             if (found := artifact.manifest().extra.get(SOURCES))
         },
         "timings": timings,
+        "reused": {name for name, artifact in done.items() if is_reused(artifact)},
         "estimates": read_estimates(config.root),
         "progress": progress,
         "executors": tuple(executors),

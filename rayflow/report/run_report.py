@@ -17,7 +17,8 @@ from rayflow.core.verdict_rules import Outcome
 from rayflow.evaluation.collapse import Collapse, collapse
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.result import has_earned_place
+from rayflow.pipeline.result import has_earned_place, history_of_round
+from rayflow.pipeline.rounds.history import History, round_name
 from rayflow.pipeline.stages.measure import answered_rows
 from rayflow.pipeline.verdict.advice import advice_on
 from rayflow.pipeline.verdict.of_plan import verdict_of
@@ -65,6 +66,7 @@ from rayflow.report.page import (
     title_of,
     write_page,
 )
+from rayflow.report.rounds import outcome_of
 from rayflow.report.samples import NUM_SAMPLES, Sample, SamplesSection, samples_section
 from rayflow.report.selection import (
     BIAS_WARNING,
@@ -96,11 +98,14 @@ from rayflow.report.verdict import (
 from rayflow.report.win_rate import (
     EvaluationSection,
     answered,
+    baseline_label,
+    baseline_name,
     evaluation_figures,
     evaluation_lead,
     evaluation_notes,
     evaluation_section,
     evaluation_summary,
+    is_start,
     win_rate_card,
 )
 from rayflow.rewards.base import penalty_in
@@ -152,6 +157,10 @@ class ReportData(JobReport):
             model that is not better gets no command.
         folder: the run's, as a command names it; "" if it is not known.
         is_validated: whether it is a round that is compared with the others on validation prompts.
+        judgement: of a finished round, what its job has decided, as on the job's page.
+        is_outdone: whether the job has preferred an earlier model to this round's.
+        baseline_label: what the page calls the model before training.
+        keeps_top_margins: whether the loss takes only a part of the pairs.
     """
 
     method: str
@@ -183,6 +192,10 @@ class ReportData(JobReport):
     model_path: str = ""
     serve: str = ""
     is_validated: bool = False
+    judgement: str = ""
+    is_outdone: bool = False
+    baseline_label: str = "starting model"
+    keeps_top_margins: bool = False
 
     @property
     def missing(self) -> tuple[str, ...]:
@@ -232,8 +245,12 @@ def collect(plan: Plan) -> ReportData:
     model, verdict = trained_model(plan), verdict_of(plan)
     is_objected = verdict is not None and (verdict.better is False or verdict.outcome == Outcome.WORSE)
     topic_column = needs.guards.topic_column if needs.guards else None
+    label = baseline_label(baseline_name(config), is_start(config))
     return ReportData(
         **job_facts(plan),
+        **_round_facts(config.root),
+        baseline_label=label if config.evaluate.baseline == "sft" else "base model",
+        keeps_top_margins=(plan.method.needs.top_margin_fraction or 1) < 1,
         method=" x ".join(method if parts else (f"{config.source} data", *method)),
         method_name=method_name(config),
         verdict=verdict,
@@ -275,6 +292,20 @@ def collect(plan: Plan) -> ReportData:
     )
 
 
+def _round_facts(run: Place) -> dict[str, Any]:
+    """The fields of `ReportData` that a job has stored for a finished round; none for any other run."""
+    history = history_of_round(run) or History()
+    for number, result in history.results.items():
+        if round_name(number) == run.name:
+            outcome = outcome_of(history, number)
+            return {
+                "round_seconds": result.seconds,
+                "judgement": outcome and f"Round {number}: {outcome}",
+                "is_outdone": bool(outcome) and not result.is_best,
+            }
+    return {}
+
+
 def _checked_gains(plan: Plan, verdict: StoredVerdict | None) -> GainsSection | None:
     if verdict is None or not (verdict.second and verdict.second[0].is_binary):
         return None
@@ -298,11 +329,13 @@ def write_report(data: ReportData, folder: Place | str) -> Place:
 def render(data: ReportData) -> str:
     """The page as text."""
     result, *findings = lead(data).split("\n")
+    if data.is_outdone:  # its verdict compares it with the starting model alone
+        result, findings = "", [f"Against the starting model alone: {result}", *findings]
     return render_template(
         "run.html.j2",
         data=data,
         steps=[part.strip() for part in data.method.split(" x ")],
-        lead=result,
+        lead=f"{data.judgement} {result}".strip(),
         findings=findings,
         cards=cards(data),
         notes=notes(data),

@@ -87,6 +87,7 @@ class TrainingSection:
             from some steps.
         loss: the loss as a reader calls it, such as "hinge_norm (gamma 0.05)".
         num_epochs: passes over what is trained on, as far as training came; None if unknown.
+        num_pairs: the pairs that the loss was given; None if that was not stored.
         kept_step: whose model was kept, where it was chosen by its win rate on validation prompts; else None.
         unshared: why the model read the prompt anew for every response; None if it read it once.
         settings: the line about the memory settings and the attention kernel; None for an older run.
@@ -95,6 +96,7 @@ class TrainingSection:
     history: tuple[Mapping[str, float], ...]
     loss: str | None = None
     num_epochs: float | None = None
+    num_pairs: int | None = None
     kept_step: int | None = None
     unshared: str | None = None
     settings: str | None = None
@@ -114,6 +116,7 @@ def training_section(plan: Plan, loss: KindOptions) -> TrainingSection:
         history=history,
         loss=title_of(loss),
         num_epochs=options.num_epochs if reached is None else reached,
+        num_pairs=train.manifest().extra.get("num_pairs"),
         kept_step=kept_step(history) if options.validates_checkpoints else None,
         unshared=train.manifest().extra.get("unshared"),
         settings=train.manifest().extra.get("settings"),

@@ -15,6 +15,7 @@ from rayflow.core.schema import flat
 from rayflow.evaluation.win_rate import WinRate
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.result import history_of_round
 from rayflow.pipeline.stages.base import read_table
 from rayflow.report.charts import Figure, Layer, Values, overlaid
 from rayflow.report.overlap import Overlap
@@ -42,7 +43,7 @@ class EvaluationSection(WinRate):
         optimised: whether the reward that judges also selected, ordered or weighted what was trained on, or chose
             the checkpoint.
         baseline: what the policy is compared with.
-        is_start: whether training started from the baseline; False in a later round, say.
+        is_start: whether the job started from the baseline.
         num_seen: of these prompts, those that were trained on all the same.
         policy_cut, baseline_cut: shares of the responses that the sampler cut at max_tokens; None where it is not
             told how they ended, as of given ones.
@@ -66,7 +67,7 @@ class EvaluationSection(WinRate):
     @property
     def baseline_label(self) -> str:
         """What the page calls the baseline. `baseline` is also a value of `summary.json`, and so cannot change."""
-        return "starting model" if self.is_start and self.baseline == "SFT model" else self.baseline
+        return baseline_label(self.baseline, self.is_start)
 
     @property
     def prompts_are(self) -> str:
@@ -125,10 +126,17 @@ def baseline_name(config: RunConfig) -> str:
     return "model in service" if is_of_refresh and config.evaluate.baseline_model else "SFT model"
 
 
+def baseline_label(name: str, is_start: bool) -> str:
+    """What pages call the baseline that `baseline_name` names."""
+    return "starting model" if is_start and name == "SFT model" else name
+
+
 def is_start(config: RunConfig) -> bool:
-    """Whether the baseline is the model that training started from, as it is not in a later round."""
+    """Whether the baseline is the model that the job started from. Every round is compared with its job's start."""
+    if config.evaluate.baseline != "sft":
+        return False
     baseline = config.evaluate.baseline_model or config.model
-    return config.evaluate.baseline == "sft" and resolve_model(baseline) == resolve_model(config.model)
+    return history_of_round(config.root) is not None or resolve_model(baseline) == resolve_model(config.model)
 
 
 def answered(plan: Plan) -> list[tuple[Answered, Answered]]:

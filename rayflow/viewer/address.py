@@ -64,6 +64,8 @@ class Address:
             raise BadAddressError("The path must name a run below the served directory.")
         given = parse_qs(query)
         values: dict[str, Any] = {name: given[name][-1] for name in _PARAMETERS if name in given}
+        if path[-1:] == ("report.html",):  # as reports link to each other
+            path, values["part"] = path[:-1], "report"
         for name in values.keys() & {"at", "before"}:
             if not (match := re.fullmatch(r"([0-9]{1,12})\.([0-9]{1,12})", values[name])):
                 raise BadAddressError(f"'{name}' must be SHARD.ROW, such as 12.0.")

@@ -122,6 +122,10 @@ class Dataset(ABC):
         """The rows of a shard that failed or were dropped."""
         return []
 
+    def baseline_with(self, prompt_id: str) -> int | None:
+        """Of a table, the version that this one was compared with, if it can be read and has the prompt."""
+        return None
+
     def further_sources(self) -> set[str]:
         """The sources of a sample of the prompts."""
         return set()

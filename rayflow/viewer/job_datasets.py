@@ -169,21 +169,21 @@ class StageDataset(Dataset):
         minimum = result.identity.get("min_reward") if result else None
         self.right_reward = RIGHT_REWARD if minimum is None else minimum
         if PROMPTS in self._stages:
-            self._prompts = self._stages[PROMPTS][0]
-            self.root = self._prompts.artifact.folder.parent
-            self.num_prompts = self._prompts.manifest["num_rows"] if self._prompts.manifest else None
+            self.prompts = self._stages[PROMPTS][0]
+            self.root = self.prompts.artifact.folder.parent
+            self.num_prompts = self.prompts.manifest["num_rows"] if self.prompts.manifest else None
 
     @cached_property
     def num_shards(self) -> int:  # type: ignore[override]
-        settled = self._prompts.description["num_shards"]
-        return max(self._prompts.artifact.shards.committed(), default=-1) + 1 if settled is None else settled
+        settled = self.prompts.description["num_shards"]
+        return max(self.prompts.artifact.shards.committed(), default=-1) + 1 if settled is None else settled
 
     @cached_property
     def _shard_size(self) -> int:
-        return self._prompts.description.get("shard_size") or max(1, self.size_of(0))
+        return self.prompts.description.get("shard_size") or max(1, self.size_of(0))
 
     def size_of(self, shard: int) -> int:
-        marker = self._prompts.marker(shard)
+        marker = self.prompts.marker(shard)
         return marker.rows if marker else 0
 
     def number_of(self, position: Position) -> int:
@@ -201,12 +201,12 @@ class StageDataset(Dataset):
         ]
 
     def rows(self, shard: int, places: Sequence[int], problems: list[str]) -> list[StoredRow]:
-        prompts = self._prompts.read(shard)
+        prompts = self.prompts.read(shard)
         if prompts is None:
             return []
         own = [_columns(prompts, place) for place in places]
         ids = [row["prompt_id"] for row in own]
-        read = {self._prompts.name: dict(zip(ids, own, strict=True))}
+        read = {self.prompts.name: dict(zip(ids, own, strict=True))}
         for stage in (stage for stages in self._stages.values() for stage in stages):
             if stage.name not in read:
                 try:
@@ -224,7 +224,7 @@ class StageDataset(Dataset):
 
     def failures(self, shard: int) -> list[StageFailure]:
         return [
-            StageFailure(stage.name, failure, Position(shard, place) if stage is self._prompts else None)
+            StageFailure(stage.name, failure, Position(shard, place) if stage is self.prompts else None)
             for stage in self.failing
             if (marker := stage.marker(shard))
             for place, failure in enumerate(marker.failures, start=marker.rows)
@@ -235,11 +235,11 @@ class StageDataset(Dataset):
 
         def in_shard(shard: int) -> set[str]:
             with contextlib.suppress(ArtifactError):  # the page that shows the shard says what is wrong
-                if table := self._prompts.read(shard, {"metadata"}):
+                if table := self.prompts.read(shard, {"metadata"}):
                     return {source_of(json.loads(each or "{}")) for each in table["metadata"].to_pylist()}
             return set()
 
-        starts = accumulate(self._prompts.extra.get("sources", {}).values())
+        starts = accumulate(self.prompts.extra.get("sources", {}).values())
         shards = {self.position_of(start + 1).shard for start in starts}
         shards |= {step * self.num_shards // _SAMPLED_SHARDS for step in range(_SAMPLED_SHARDS)}
         return set().union(

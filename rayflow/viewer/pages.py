@@ -14,7 +14,7 @@ from rayflow.core import formatting as words
 from rayflow.core.outcomes import RIGHT_REWARD, TOLERANCE
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.progress.status_file import StageStatus
-from rayflow.pipeline.status import begun_stages, lost_node_notes
+from rayflow.pipeline.status import begun_stages, lost_node_notes, read_status
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.storage.owner import owner_of
 from rayflow.storage.paths import Place
@@ -26,8 +26,9 @@ from rayflow.viewer.groups import Group
 from rayflow.viewer.job_datasets import datasets_of
 from rayflow.viewer.paging import FIRST, Page, read_groups, read_page
 from rayflow.viewer.query import QueryEngine
-from rayflow.viewer.stages import is_inside, read_stages
+from rayflow.viewer.stages import StoredStage, is_inside, read_stages
 from rayflow.viewer.table_dataset import TableDataset
+from rayflow.viewer.training import Trained, trained_in
 
 _RUNS_TAB = "runs"
 _QUICK_STATUS_SHARDS = 500
@@ -44,6 +45,8 @@ class Link:
     address: Address
     is_current: bool = False
     note: str = ""
+    has_prompt: bool = False
+    """Whether it is known to have the prompt that this page shows in full."""
 
 
 @dataclass
@@ -55,6 +58,7 @@ class Frame:
         relatives: its other rounds, or the version that this one was compared with.
         notices: what a reader must know first, each with links.
         versions: of a table, the state of each.
+        trained: of a run's training prompts, those that were trained on.
     """
 
     address: Address
@@ -67,6 +71,7 @@ class Frame:
     notices: list[tuple[str, list[Link]]] = field(default_factory=list)
     versions: dict[int, str] = field(default_factory=dict)
     report: Address | None = None
+    trained: Trained | None = None
     has_stages: bool = False
     status: tuple[list[StageStatus], list[str]] | None = None
 
@@ -111,18 +116,21 @@ class Viewer:
             entries = jobs.list_jobs(directory, kind)
             if kind is None and address.path and not entries:
                 raise NotFoundError(f"There is no run at {'/'.join(address.path)}.")
+            if kind == jobs.ROUNDS:
+                frame.state = read_status(directory).state
+                frame.notices += [(text, []) for text in jobs.notices_of_rounds(directory)]
             return self.render("jobs", frame=frame, entries=entries)
         return self._job(frame, directory)
 
     def report(self, address: Address) -> bytes:
-        """The stored report of a job.
+        """The stored report of a job. Retention may have removed all the rest of it.
 
         Raises:
             NotFoundError: it has none.
         """
         directory = self._directory(address)
         path = directory / "report.html"
-        if jobs.kind_of(directory) is None or not path.is_file() or not is_inside(path, self.root):
+        if not path.is_file() or not is_inside(path, self.root):
             raise NotFoundError("There is no report yet. `rayflow report` writes one.")
         return path.read_bytes()
 
@@ -149,15 +157,13 @@ class Viewer:
 
     def _job(self, frame: Frame, directory: Place) -> str:
         address = frame.address
-        datasets = datasets_of(read_stages(directory), frame.kind == jobs.EVALUATION)
+        stages = read_stages(directory)
+        datasets = datasets_of(stages, frame.kind == jobs.EVALUATION)
         frame.state, frame.has_stages = jobs.state_of(directory), True
         if all(each.num_prompts is not None and each.num_shards <= _QUICK_STATUS_SHARDS for each in datasets):
             frame.status = _status(directory)
-        if address.path and jobs.kind_of(directory.parent) == jobs.ROUNDS:
-            frame.relatives = [
-                Link(name, Address((*address.path[:-1], name), address.tab), name == directory.name)
-                for name in jobs.rounds_in(directory.parent)
-            ]
+        if outcome := jobs.outcome_of_round(directory):
+            frame.notices.append((f"The job's judgement of this round: {outcome}", []))
         if not datasets:
             frame.notices.append(("No prompt is stored yet. Reload the page in a moment.", []))
             return self.render("jobs", frame=frame, entries=None)
@@ -175,6 +181,13 @@ class Viewer:
             )
             for each in datasets
         ]
+        if address.path and jobs.kind_of(directory.parent) == jobs.ROUNDS:
+            frame.relatives = _rounds(address, directory, dataset.prompts)
+        if frame.kind == jobs.RUN and dataset.key == "train" and "train" in stages:
+            try:
+                frame.trained = trained_in(stages["train"])
+            except ArtifactError as error:
+                frame.notices.append((str(error), []))
         return self._prompts(frame, dataset)
 
     def _table(self, frame: Frame, folder: RefreshFolder) -> str:
@@ -200,10 +213,6 @@ class Viewer:
         # Links name the version, so that they lead to the same rows after the next refresh.
         frame.address, frame.state = replace(address, version=version), frame.versions[version]
         record, newest = folder.record(version), max(frame.versions)
-        if record.baseline is not None:
-            frame.relatives = [
-                Link(f"version {record.baseline}", Address(address.path, version=record.baseline))
-            ]
         if record.reasons:
             rows = Link("Show its new rows", Address(address.path, version=version, show=("new",)))
             frame.notices.append((f"Version {version} failed the gate. {' '.join(record.reasons)}", [rows]))
@@ -237,6 +246,9 @@ class Viewer:
             page = self._one_prompt(dataset, address)
         else:
             page = read_page(self.engine, dataset, address.selection, start, limit, backward, address.batch)
+        if is_full and page.groups and (version := dataset.baseline_with(page.groups[0].prompt_id)):
+            there = Address(address.path, version=version)
+            frame.relatives = [Link(f"version {version}", there, has_prompt=True)]
         # With the first prompts, filters and sources are offered also where nothing matches.
         first = read_groups(dataset, [Position(0, row) for row in range(8)], [])
         is_graded = _is_graded([*first, *page.groups], dataset.right_reward)
@@ -296,6 +308,19 @@ class Viewer:
             "page_size": PAGE_SIZE,
         }
         return environment
+
+
+def _rounds(address: Address, directory: Place, prompts: StoredStage) -> list[Link]:
+    """The rounds of a round's job. Not every round has every tab, and most have training prompts of their own."""
+    links, result = [], jobs.result_of(directory.parent)
+    for name in jobs.rounds_in(directory.parent):
+        same = read_stages(directory.parent / name, prompts.name).get(prompts.name)
+        there = Address((*address.path[:-1], name), address.tab if same else "")
+        has_prompt = same is not None and same.identity == prompts.identity
+        links.append(
+            Link(name, there, name == directory.name, "result" if name == result else "", has_prompt)
+        )
+    return links
 
 
 def _status(directory: Place) -> tuple[list[StageStatus], list[str]]:

@@ -28,7 +28,8 @@ _LOCAL_HOST = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(?::(\d+))?", re.IGNO
 """A site whose name is made to resolve to 127.0.0.1 still sends its own name. Any port: `ssh -L` may change it."""
 _CLOSED = "default-src 'none'; img-src data:; base-uri 'none'; frame-ancestors 'none'"
 _PAGE_POLICY = f"{_CLOSED}; style-src 'self'; script-src 'self'; connect-src 'self'; form-action 'self'"
-_REPORT_POLICY = f"{_CLOSED}; style-src 'unsafe-inline'; sandbox"
+_REPORT_POLICY = f"{_CLOSED}; style-src 'unsafe-inline'; sandbox allow-scripts"
+"""Without that flag, the report of a running job cannot reload itself. `default-src` still allows no script."""
 _STATIC = {"/.static/view.css": "text/css", "/.static/view.js": "text/javascript"}
 
 

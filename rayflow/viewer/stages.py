@@ -101,8 +101,8 @@ def is_inside(path: Place, root: Place) -> bool:
     )
 
 
-def read_stages(root: Place) -> dict[str, StoredStage]:
-    """The stages of a job by name, in order.
+def read_stages(root: Place, only: str = "") -> dict[str, StoredStage]:
+    """The stages of a job by name, in order; with `only`, just the stage of that name.
 
     A changed configuration can leave stages behind that the job no longer has. Those are left out.
 
@@ -112,6 +112,7 @@ def read_stages(root: Place) -> dict[str, StoredStage]:
     names = sorted(
         filter(STAGE_DIRECTORY.fullmatch, names_in(root)), key=lambda name: int(name.split("-")[0])
     )
+    names = [name for name in names if only in ("", name.partition("-")[2])]
     found = [each for each in ahead(_read_stage, (root / name for name in names), width_of(root)) if each]
     newest = {each.name: each for each in sorted(found, key=lambda each: each.begun)}
     replaced = {fingerprint(each.identity) for each in found if each is not newest[each.name]}

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from itertools import accumulate, groupby
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from rayflow.core import formatting as words
 from rayflow.errors import ArtifactError
@@ -45,11 +46,19 @@ class TableDataset(Dataset):
             raise ArtifactError(
                 f"Version {record.version} cannot be read any more: retention removed its data."
             )
-        files = PreferenceTable(folder.table).data_files(record.version)
+        self._folder, self._table = folder, PreferenceTable(folder.table)
+        files = self._table.data_files(record.version)
         self._paths = sorted(sorted(files), key=lambda path: path.partition("/")[0], reverse=True)
         self._starts = [0, *accumulate(files[path] for path in self._paths)]
         self._record, self.root, self.attempt = record, folder.table, record.attempt
         self.num_shards, self.num_prompts = len(self._paths), self._starts[-1]
+
+    def baseline_with(self, prompt_id: str) -> int | None:
+        version = self._record.baseline
+        if version is None or self._folder.record(version).removed is not None:
+            return None
+        rows = self._table.batches(version, ["prompt_id"], pc.field("prompt_id") == prompt_id)
+        return version if any(map(len, rows)) else None
 
     def size_of(self, shard: int) -> int:
         return self._starts[shard + 1] - self._starts[shard]

@@ -54,7 +54,7 @@ def test_a_finished_run_shows_every_section():
 def test_a_loss_without_pairs_is_not_said_to_train_on_any():
     page = render(replace(example.finished(), pairing=None, not_part_of_run=("pairing",)))
     assert "responses accepted for" in page and "Selection and pairs" not in page
-    assert "go into training" not in page
+    assert "Pairing made" not in page
     assert "Not available yet" not in page
 
 

@@ -29,20 +29,31 @@ def browser():
 
 
 @pytest.fixture
-def page(browser, site):
-    """A page that must end without a script's error, a violation of the policy, or a request to elsewhere."""
-    wrong = []
-    page = browser.new_page(base_url=site.url)
-    page.set_default_timeout(_PATIENCE_MS)
-    page.on("pageerror", wrong.append)
-    page.on("console", lambda message: message.type == "error" and wrong.append(message.text))
-    page.on(
-        "request", lambda request: request.url.startswith((site.url, "data:")) or wrong.append(request.url)
-    )
-    page.goto(site.printed)
-    yield page
-    page.close()
+def visit(browser):
+    """Opens a site's printed address. It must end without a script's error, a violation, or a request to elsewhere."""
+    wrong, pages = [], []
+
+    def visit(site):
+        pages.append(page := browser.new_page(base_url=site.url))
+        page.set_default_timeout(_PATIENCE_MS)
+        page.on("pageerror", lambda error: wrong.append(error))
+        page.on("console", lambda message: message.type == "error" and wrong.append(message.text))
+        page.on(
+            "request",
+            lambda request: request.url.startswith((site.url, "data:")) or wrong.append(request.url),
+        )
+        page.goto(site.printed)
+        return page
+
+    yield visit
+    for page in pages:
+        page.close()
     assert wrong == []
+
+
+@pytest.fixture
+def page(visit, site):
+    return visit(site)
 
 
 def ids(page) -> list[str]:
@@ -89,3 +100,12 @@ def test_a_search_fills_its_page_by_itself_in_both_directions(page, monkeypatch)
                 page.click(link)
         expect(page.locator("#more[data-url]")).to_have_count(0)
         assert ids(page) == expected
+
+
+@pytest.mark.long
+def test_a_script_in_a_stored_report_does_not_run(browser, tmp_path, serve):
+    run = example.write_run(tmp_path / "run")
+    (run / "report.html").write_text("<title>text</title><script>document.title = 'ran'</script>")
+    with browser.new_page() as page:
+        page.goto(serve(run).printed + "&part=report")
+        assert page.title() == "text"
