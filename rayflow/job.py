@@ -148,7 +148,8 @@ def _run_rounds(
     first, *later = plans = job.checked_plans()
     wanted = stages_of_parts(first, only, until)
     first.dependents(force)  # refuses an unknown stage
-    for plan in later if dry_run else plans:
+    looked = [] if dry_run else preflight(first)
+    for plan in later:
         preflight(plan)
     steps = [step for plan in plans for step in plan.steps]
     with runners(config, steps, console, dry_run) as runner:
@@ -168,6 +169,7 @@ def _run_rounds(
             )
         else:
             _say_name(config, console)
+            print_warnings(looked, console)
         lines, disk = whole_job_lines(config, job.history, plans)
         for line in (*validation_lines(config, job.history), *(lines if dry_run else ())):
             console.print(verbatim(line), soft_wrap=True, highlight=False)

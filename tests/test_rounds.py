@@ -18,6 +18,7 @@ from rayflow.errors import ArtifactError, BudgetError, ConfigError, StageError
 from rayflow.pipeline.rounds import budget, weights
 from rayflow.pipeline.rounds.history import History, read_history
 from rayflow.pipeline.status import read_status
+from rayflow.rounds import RoundLoop
 from rayflow.storage.artifact import Artifact
 from tests.pipeline.rounds.scripted import is_kind, reward, scripted_job, write_tickets
 
@@ -86,12 +87,9 @@ def test_auto_continues_a_slow_round_discards_a_harmful_one_and_stops_by_itself(
 
 
 def test_prompts_are_used_again_and_held_out_ones_as_little_as_possible(ended):
-    assert [prompts_of(ended, number) for number in (1, 2, 3, 4)] == [
-        [0, 1, 2, 3],
-        [4, 5, 6, 7],
-        [6, 7, 8, 9],
-        [0, 1, 2, 3],
-    ]
+    drawn = [prompts_of(ended, number) for number in range(1, 6)]
+    assert [len(set(each)) for each in drawn] == [4] * 5 and not set(drawn[0]) & set(drawn[1])
+    assert sorted(sum(drawn, [])) == sorted([*range(10)] * 2)
     assert numbers(ended, "*-eval-*") == [5]
     assert (
         len({path.stat().st_ino for path in ended.folder.glob("round-*/*-valid-sample-start/manifest.json")})
@@ -270,10 +268,48 @@ def test_more_prompts_continue_a_finished_job_whose_validation_grows_with_them(j
     rayflow.run(settings, changes)
     assert "The training prompts have changed" in capsys.readouterr().out
     assert run.summary["best_round"] == 3 and before.items() <= finished(run).items()
-    assert set(prompts_of(run, 3, "valid-prompts")) > set(validation) and min(prompts_of(run, 3)) >= 60
+    assert set(prompts_of(run, 3, "valid-prompts")) > set(validation)
+    assert not set(prompts_of(run, 3)) & {*prompts_of(run, 1), *prompts_of(run, 2)}
     trained = {each for number in numbers(run, "*-prompts") for each in prompts_of(run, number)}
     assert not trained & {*prompts_of(run, 3, "valid-prompts"), *prompts_of(run, 3, "eval-prompts")}
     assert 1 in numbers(run, "*-train/model")  # it was the job's result, and may be served
+
+
+@pytest.mark.parametrize("change", ["reversed", "replaced", "deleted"])
+def test_a_job_keeps_its_prompts_whatever_happens_to_their_files(job, monkeypatch, change):
+    settings, keep = job(0.2, 0.5, 0.7, 0.9), RoundLoop._keep
+
+    def keep_and_change(*arguments):
+        keep(*arguments)
+        for path in Path().glob("*.jsonl"):
+            lines = path.read_text().splitlines(keepends=True)
+            path.write_text(
+                "".join(reversed(lines)) if change == "reversed" else '{"prompt": "ticket 999"}\n'
+            )
+            if change == "deleted":
+                path.unlink()
+
+    monkeypatch.setattr(RoundLoop, "_keep", keep_and_change)
+    run = rayflow.run(settings, {"rounds.prompts_per_round": 5, "rounds.patience": 1}, quiet=True)
+    assert sorted(prompts_of(run, 1) + prompts_of(run, 2)) == [*range(10)]
+    assert prompts_of(run, 3, "valid-prompts") == prompts_of(run, 1, "valid-prompts")
+    assert prompts_of(run, 3, "eval-prompts") == [*range(200, 230)]
+
+
+def test_rounds_and_their_validation_come_from_all_sources_of_a_sorted_mix(job):
+    settings = job(0.2, 0.5)
+    settings["prompts"] = {
+        "train": [write_tickets(f"{start}.jsonl", range(start, start + 300)) for start in (0, 1000)],
+        "validation": write_tickets("validation.jsonl", range(2000, 2400)),
+    }
+    run = rayflow.run(settings, {"rounds.prompts_per_round": 40, "rounds.num": 2}, quiet=True)
+    run = rayflow.open(run.folder.parent) if run.folder.name.startswith("round") else run
+    for number in (1, 2):
+        num_first = sum(each < 1000 for each in prompts_of(run, number))
+        stage = Artifact(run.folder / f"round-{number}" / "01-prompts")
+        assert 10 <= num_first <= 30
+        assert stage.manifest().extra["sources"] == {"0.jsonl": num_first, "1000.jsonl": 40 - num_first}
+    assert 10 <= sum(each < 2200 for each in prompts_of(run, 1, "valid-prompts")) <= 30
 
 
 def test_more_rounds_and_prompts_continue_a_fixed_number(job):
@@ -283,7 +319,7 @@ def test_more_rounds_and_prompts_continue_a_fixed_number(job):
     before = finished(run)
     write_tickets("train.jsonl", range(15))
     rayflow.run(run, {"rounds.num": 3}, quiet=True)
-    assert before.items() <= finished(run).items() and prompts_of(run, 3) == [10, 11, 12, 13, 14]
+    assert before.items() <= finished(run).items() and sorted(prompts_of(run, 3)) == [10, 11, 12, 13, 14]
     assert run.summary["best_round"] == 3
 
 

@@ -282,19 +282,12 @@ def _sizes_for_model(options: ClusterOptions, config: Path | None) -> dict[str, 
     for name, least in (("storage", _LEAST_VOLUME), ("local_storage", _LEAST_LOCAL)):
         if (wanted := math.ceil(1.25 * needed[name] / 100) * 100) > least:
             found[name] = f"{wanted}Gi"
-    if options.runs_dir:
-        limits = {"ephemeral_storage": needed["local_storage"]}
-        if (
-            training.searches
-        ):  # the driver reads the starting model and a trained one, and writes their average
-            limits["head_ephemeral_storage"] = 3 * size.stored / GIB
-            found["head_ephemeral_storage"] = f"{20 + math.ceil(3 * size.stored / GIB)}Gi"
-        for name in sorted(limits.keys() & options.model_fields_set):
-            if (given := getattr(options, name)) and size_in_gib(given) < limits[name]:
-                _warn(
-                    f"{name} is {given}, and the job may keep {limits[name]:.0f} GiB on that disk. Kubernetes evicts a "
-                    "pod above its limit: raise it."
-                )
+    disk = options.ephemeral_storage
+    if options.runs_dir and disk and size_in_gib(disk) < needed["local_storage"]:
+        _warn(
+            f"ephemeral_storage is {disk}, and the job may keep {needed['local_storage']:.0f} GiB on that disk. "
+            "Kubernetes evicts a pod above its limit: raise it."
+        )
     if gpu := gpu_called(options.gpu_type):
         weights = size.loaded(job.reference.precision if isinstance(job, RunConfig) else "auto")
         found["gpus_per_reference"] = num_gpus_for(weights, [gpu.memory] * options.gpus_per_node) or 1

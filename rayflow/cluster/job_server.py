@@ -30,7 +30,7 @@ _PIP_TIMEOUT_S = 1800
 """Ray's own ten minutes are few for copying an environment with CUDA's libraries, which it does before pip runs."""
 _CHATTY_LOGGERS = ("ray.dashboard.modules.dashboard_sdk", "ray._private.runtime_env.packaging")
 
-RAY_VERSIONS = [(2, minor) for minor in range(60, 64)]
+RAY_VERSIONS = [(2, minor) for minor in range(60, 62)]
 """As in pyproject.toml."""
 DEFAULT_ADDRESS = "http://127.0.0.1:8265"
 ROOT = "rayflow_root"

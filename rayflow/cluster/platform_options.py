@@ -171,7 +171,7 @@ class PlatformOptions(Options):
         ephemeral_storage: ephemeral storage request and limit of each worker pod. If set, the other containers get
             a request and limit too.
         head_ephemeral_storage: ephemeral storage of the head pod: a request with `runs_dir`, and also a limit with
-            `ephemeral_storage`. If unset, a search in a bucket gets room for three models.
+            `ephemeral_storage`.
         env: environment variables of the Ray pods. Secrets are rejected: use `secret_env`.
         secret_env: environment variables from Secrets, as {HF_TOKEN: SECRET/KEY}. KEY defaults to the variable's name.
         workdir: working directory of a job in the pods. If unset, the configuration's directory if that is on the

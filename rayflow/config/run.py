@@ -57,7 +57,9 @@ class PromptOptions(Options):
             unset, a search and a job of rounds set up to a fifth of the training prompts aside, 256 at most.
         evaluation: held-out prompts for the final comparison. If unset, no win rate is measured.
         train_range: use only the usable training prompts from the first index up to, but not including, the second,
-            such as [1000, 2000]. None uses all. `rounds.prompts_per_round` sets it for each round.
+            such as [1000, 2000]. None uses all.
+        train_size: train on so many prompts, drawn at random from all rows with the run's seed. None uses all.
+            `rounds.prompts_per_round` sets it for each round.
         evaluation_fraction: in place of `evaluation`, hold this fraction of `train` out by hash. The run's stored
             configuration has the result as a `hash_range` of each.
     """
@@ -66,6 +68,7 @@ class PromptOptions(Options):
     validation: PromptSource | None = None
     evaluation: PromptSource | None = None
     train_range: tuple[int, int] | None = None
+    train_size: int | None = Field(default=None, gt=0)
     evaluation_fraction: float | None = Field(default=None, gt=0, lt=1)
 
     @model_validator(mode="wrap")
@@ -104,8 +107,9 @@ class ReferenceOptions(Options):
             the engine returned during sampling. Dataset responses are always recomputed.
         check_fraction: the fraction of prompts for which log-probabilities are taken from both sources, to measure the
             difference between the engine and the reference model.
-        max_difference: the report warns if the two sources differ by more than this, as the mean absolute difference
-            of a response's summed log-probability, in nats.
+        max_difference: how far the two sources may differ, as the mean absolute difference of a response's summed
+            log-probability, in nats. It grows for responses beyond 50 tokens, as rounding errors do. With `source:
+            sampler`, a clearly larger difference stops the run before it trains. Otherwise the report warns.
         precision: the dtype of the forward pass. If unset, float32 for a model that was trained in it, else bfloat16.
             The log-softmax is always float32. Use "4bit" with QLoRA (`train.adapter.base: 4bit`).
         batch_tokens: padded tokens per forward pass.
@@ -138,7 +142,7 @@ class ValidationOptions(Options):
     """The measurement of a round's model on `prompts.validation`.
 
     Attributes:
-        num_prompts: how many of the first validation prompts are used.
+        num_prompts: how many validation prompts are used.
         num_samples: responses per prompt, unless decoding is greedy.
     """
 
@@ -406,8 +410,8 @@ class RoundOptions(Options):
             With `reference.source: sampler`, it must be the model that samples.
         resample: sample and score again in every round. If false, every round trains on the first round's responses.
         overrides: settings of each round, in order, such as [{select.threshold: 0.7}, {select.threshold: 0.8}].
-        prompts_per_round: give each round so many new training prompts, in the order of the dataset. None uses all
-            prompts in every round. With `num: auto`, prompts are used again when they run out.
+        prompts_per_round: give each round so many new training prompts, drawn at random from all rows. None uses
+            all prompts in every round. With `num: auto`, prompts are used again when they run out.
     """
 
     num: PositiveInt | Literal["auto"] = 1

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import math
 import os
 import tempfile
 import uuid
@@ -109,6 +110,7 @@ class VllmEngine:
         self._max_model_len = 0
         self._loop: asyncio.AbstractEventLoop | None = None
         self._num_adapters = 0
+        self._probe_before_sleep: dict[int, float] = {}
         self._is_resident = self._is_asleep = self._can_reload = self._can_sleep = False
 
     def stay_resident(self) -> None:
@@ -153,9 +155,9 @@ class VllmEngine:
         if self._is_cpu:
             lora_worker = "rayflow.models.vllm.cpu_lora.LoraWorker"
             arguments.setdefault("worker_cls", lora_worker if self._lora_arguments else CPU_WORKER)
-        if self._is_resident and self._is_cpu:
+        if self._is_resident:
             arguments.setdefault("worker_extension_cls", reload.WORKER_EXTENSION)
-        elif self._is_resident and not self._lora_arguments:
+        if self._is_resident and not (self._is_cpu or self._lora_arguments):
             # The allocator of sleep mode refuses PyTorch's expandable segments.
             expands = any("expandable_segments:True" in os.environ.get(name, "") for name in _ALLOCATOR)
             arguments.setdefault(
@@ -253,22 +255,28 @@ class VllmEngine:
             return False
         warn_of_downcast(path, model_config.dtype)
         engine.output_processor.tokenizer = self._tokenizer
+        has_new_weights = path != self._path
+        before = self._probe_before_sleep if self._is_asleep else await self._probe_logprobs(None)
         if self._is_asleep:  # the cache comes last: loading takes memory too
             await engine.wake_up(["weights"])
         if self._is_cpu and path != self._path:
             await engine.collective_rpc(reload.REPLACE, args=(path,))
         elif path != self._path or self._is_asleep:
-            await engine.collective_rpc("reload_weights", kwargs={"weights_path": path})
+            await engine.collective_rpc(reload.RELOAD, args=(path,))
         if self._is_asleep:
             await engine.wake_up()
         if self._adapter is not None:
             await engine.remove_lora(self._adapter.lora_int_id)
         self._path, self._is_asleep = path, False
         self._use_adapter(model)
-        await self._probe_logprobs(
-            None
-        )  # an engine that fails here is replaced, one that fails later costs a step
-        return await engine.reset_prefix_cache()  # its keys and values are of the former weights
+        if not await engine.reset_prefix_cache():  # its keys and values are of the former weights
+            return False
+        after = await self._probe_logprobs(None)
+        if not all(map(math.isfinite, after.values())):
+            raise ModelError("its log-probabilities are not finite")
+        if has_new_weights and after == before:
+            raise ModelError("its log-probabilities are still those of the former weights")
+        return True
 
     async def sleep(self) -> bool:
         """Free the GPU with vLLM's sleep mode; see `EngineNeeds`."""
@@ -276,6 +284,7 @@ class VllmEngine:
             self._require_engine()
             # Level 2 discards the weights. Level 1 would pin up to twice their size in main memory.
             with contextlib.suppress(Exception):  # a dead engine is closed instead
+                self._probe_before_sleep = await self._probe_logprobs(None)
                 await self._engine.sleep(level=2)
                 self._is_asleep = True
         return self._is_asleep
@@ -487,10 +496,9 @@ def _can_reload(config: Any, is_cpu: bool) -> bool:
     """Whether the engine of this VllmConfig can load other weights."""
     if config.lora_config or config.speculative_config or config.model_config.quantization:
         return False
-    if not is_cpu:
-        return True
-    has_extension = config.parallel_config.worker_extension_cls == reload.WORKER_EXTENSION
-    return has_extension and config.model_config.enforce_eager and not config.use_v2_model_runner
+    if config.parallel_config.worker_extension_cls != reload.WORKER_EXTENSION:
+        return False
+    return not is_cpu or (config.model_config.enforce_eager and not config.use_v2_model_runner)
 
 
 def _graphs_for_whole_batches(config: Any, arguments: dict[str, Any]) -> dict[str, int]:

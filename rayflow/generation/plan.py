@@ -15,7 +15,9 @@ from rayflow.pipeline.stages.score import ScoreStage
 def build_generation_plan(config: GenerateConfig) -> Plan:
     """A repeated prompt is computed once; `output` gives its response to every row that has it."""
     compute = config.compute
-    prompts = PromptStage(name="prompts", source=config.sources[0], shard_size=compute.shard_size)
+    prompts = PromptStage(
+        name="prompts", source=config.sources[0], shard_size=compute.shard_size, has_all_splits=True
+    )
     stream: list[Stage] = [
         SampleStage(
             name="sample",

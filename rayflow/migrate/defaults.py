@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from rayflow.config import JobConfig
+from rayflow.config import JobConfig, RunConfig
 from rayflow.config.interpret import Keys, is_read_as
 from rayflow.config.refresh import RefreshConfig
 from rayflow.migrate.settings import former_defaults
@@ -50,7 +50,16 @@ def kept_settings(config: JobConfig, stored: Mapping[str, Any]) -> Kept:
         "job a new name."
         for key, value in texts.items()
     ]
-    return Kept(defaults | texts, notes)
+    return Kept(defaults | texts | _first_rows(config, stored), notes)
+
+
+def _first_rows(config: JobConfig, stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Before 0.8.0, a single round with `prompts_per_round` took the dataset's first rows."""
+    if type(config) is not RunConfig or config.rounds.num != 1 or config.prompts.train_range:
+        return {}
+    span = [0, config.rounds.prompts_per_round]
+    is_kept = stored.get("prompts", {}).get("train_range") == span
+    return {"prompts.train_range": span, "rounds.prompts_per_round": None} if is_kept else {}
 
 
 def _stored_texts(today: Mapping[str, Any], stored: Mapping[str, Any], keys: Keys = ()) -> dict[str, Any]:

@@ -72,4 +72,9 @@ def correct_settings(job: Directory) -> None:
     history = job.json(_HISTORY)
     history["is_sequence"] = history.pop("is_legacy", False)
     history.setdefault("is_rejudging", False)
+    for each in history.get(
+        "rounds", ()
+    ):  # a fixed number of rounds took the next rows, and did not record them
+        prompts = job.settings(f"round-{each['number']}/config.yaml").get("prompts", {})
+        each["train_range"] = each["train_range"] or prompts.get("train_range")
     job.write_json(_HISTORY, history)

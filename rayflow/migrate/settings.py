@@ -52,7 +52,7 @@ ADDED: Table = {
     },
     "JobConfig": {"on_code_change": "stop", "notify": None, "budget": None},
     "NodeOptions": {"gpu": None, "memory_gib": None},
-    "PromptOptions": {"train_range": None, "evaluation_fraction": None},
+    "PromptOptions": {"train_range": None, "train_size": None, "evaluation_fraction": None},
     "RoundOptions": {
         "patience": 4,
         "on_harm": "discard",

@@ -37,6 +37,7 @@ from rayflow.pipeline.run_dir import open_run, store_config
 from rayflow.pipeline.runners.base import OnStep, Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, Step, WholeStage
+from rayflow.pipeline.stages.prompts import NUM_UNDRAWN
 from rayflow.pipeline.stages.score import guard_advice
 from rayflow.pipeline.user_code.changes import CodeCheck, check_code, edits_since
 from rayflow.pipeline.verdict.decision import FILE as VERDICT
@@ -310,6 +311,7 @@ class Pipeline:
         ):
             extra = stage.run(context)
             count = StageCount.of_all(artifact)
+            count.total += extra.get(NUM_UNDRAWN, 0)
             count.check(plan.config.max_failed_fraction)
         self._say(artifact.commit(start, spent(), extra, count.tally))
         self._discard_answers([stage])

@@ -13,11 +13,12 @@ from typing import Any
 import numpy as np
 
 from rayflow.core import formatting as words
-from rayflow.core.rows import THINKING, Accepted, Endings, LimitedPairs, Orders, Row, Scores
+from rayflow.core.rows import THINKING, Accepted, Endings, LimitedPairs, Orders, Scores
 from rayflow.core.schema import flat, place_in_list, view
 from rayflow.pairing.right_wrong import RightWrong
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_table
+from rayflow.pipeline.stages.reference import Mismatch, mismatch_of
 from rayflow.report import outcomes
 from rayflow.report.charts import Figure, Layer, Values, any_below_zero, mean_of, overlaid, size_of
 from rayflow.report.distributions import Bins, distributions
@@ -143,7 +144,7 @@ class ReferenceSection:
         num_compared: responses whose log-probability is known from both.
         mean_difference, max_difference: nats, absolute, of a response's summed log-probability; None if none
             was compared.
-        threshold: nats; a larger mean deserves a warning.
+        threshold: nats; a larger mean deserves a warning. It is `reference.max_difference` at these responses' lengths.
     """
 
     source: str
@@ -190,28 +191,24 @@ def position_biases_of(plan: Plan, done: dict[str, Artifact]) -> Iterator[Positi
 
 
 def reference_of(plan: Plan) -> ReferenceSection:
-    options = plan.config.reference
+    options, stage, found = plan.config.reference, plan.stages["reference"], Mismatch()
     # Another model's log-probabilities say nothing, even if a stored result has compared them.
-    if not plan.stages["reference"].sampled:
-        return ReferenceSection(
-            source=options.source,
-            num_compared=0,
-            mean_difference=None,
-            max_difference=None,
-            threshold=options.max_difference,
+    if stage.sampled:
+        names = (*stage.inputs, stage.name)
+        found = mismatch_of([plan.artifacts[name] for name in names])
+        first = [plan.of_all_rounds(name)[0] for name in names]
+        is_of_first = len({each.folder.parent for each in first}) == 1 and all(
+            each.committed for each in first
         )
-    section = reference_section(plan.artifacts["reference"], options.source, options.max_difference)
-    first = plan.of_all_rounds("reference")[0]
-    if options.source == "sampler" and not section.num_compared and first.committed:
-        return reference_section(first, options.source, options.max_difference)  # a job checks in round 1
-    return section
-
-
-@dataclass(frozen=True, kw_only=True)
-class SamplerDifferences(Row):
-    """View: what the section on the reference shows."""
-
-    sampler_differences: np.ndarray
+        if options.source == "sampler" and not found.num_compared and is_of_first:
+            found = mismatch_of(first)  # a job checks in round 1
+    return ReferenceSection(
+        source=options.source,
+        num_compared=found.num_compared,
+        mean_difference=found.mean,
+        max_difference=found.largest,
+        threshold=options.max_difference * (found.mean / found.scaled_mean if found.scaled_mean else 1.0),
+    )
 
 
 def selection_section(
@@ -300,31 +297,6 @@ def _paired(pairs: Artifact) -> Iterator[dict[str, np.ndarray]]:
             "by_ranker": counts[by_ranker],
             "left_out": table.column("num_left_out").to_numpy() if limited else np.empty(0),
         }
-
-
-def reference_section(reference: Artifact, source: str, threshold: float) -> ReferenceSection:
-    """How far the sampler's log-probabilities are from the reference's.
-
-    Args:
-        reference: the artifact of the stage of this name.
-        source: which of the two training uses.
-        threshold: mean difference from which on it is warned of.
-    """
-    count, total, largest = 0, 0.0, 0.0
-    for index in each_shard([reference]):
-        table = read_table([reference], index, SamplerDifferences)
-        values = np.abs(flat(table.column("sampler_differences"))[0])
-        known = values[np.isfinite(values)]
-        count += len(known)
-        total += float(known.sum(dtype=np.float64))
-        largest = max(largest, float(known.max(initial=0.0)))
-    return ReferenceSection(
-        source=source,
-        num_compared=count,
-        mean_difference=total / count if count else None,
-        max_difference=largest if count else None,
-        threshold=threshold,
-    )
 
 
 def position_bias(judged: Artifact, source: str) -> PositionBias | None:

@@ -76,7 +76,8 @@ class PromptSource(Options):
         columns: the column of each role, such as {prompt: data.question, response: choices.0.message}. A path leads
             into objects and lists. The roles are prompt, messages, system, tools and target; a log also has response,
             reward, reasoning and finish_reason. A role that is not named is found by its usual names.
-        reward_column: the same as `columns.reward`. With false, the configured reward scores a log's responses.
+        reward_column: the same as `columns.reward`. With false, no column is a rating, and the configured reward
+            scores a log's responses.
         reward_values: the number for each rating, such as {like: 1, dislike: 0}. Null marks a response as unrated.
         split_rule: how the user message is hashed for a split. "normalized" is described under `hash_range`. "exact"
             hashes the first user message as it is written, so copies in another case can be on both sides. A job or

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from typing import Any
 
 from rayflow.core.ids import labelled_id, prompt_id
@@ -29,9 +29,10 @@ from rayflow.sources.base import (
     UNLABELLED,
     RowError,
 )
+from rayflow.sources.columns.names import is_empty
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
-from rayflow.sources.files.locate import task_name
+from rayflow.sources.files.locate import read_rows, task_name
 from rayflow.sources.holdout import IN_OTHER_UNIT, Split, SplitKeys, in_range
 from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.metadata import json_value
@@ -68,6 +69,7 @@ def read(
     rewrite: Rewrite | None = None,
     undated_tasks: Collection[str] = (),
     own_reader: OwnReader = lambda part: None,
+    has_all_splits: bool = False,
 ) -> Iterator[Prompt | Failure]:
     """Records of a source in order; a row that cannot be used, or came before, is a `Failure`.
 
@@ -81,11 +83,13 @@ def read(
         rewrite: changes each record before duplicates are looked for; not those of a mix.
         undated_tasks: the logs of a mix whose votes are marked as `given.EVERY_DAY`.
         own_reader: see `OwnReader`.
+        has_all_splits: nothing is trained or measured on the rows, so those of a test split may be among others.
 
     Raises:
-        DataError: a file cannot be read.
+        DataError: a file cannot be read, or has rows of several splits.
     """
-    rows = _records(source, record, look, IdSet(), Counter() if taken is None else taken, rewrite, own_reader)
+    taken = Counter() if taken is None else taken
+    rows = _records(source, record, look, IdSet(), taken, rewrite, own_reader, has_all_splits)
     if record is not GivenPrompt or getattr(build("layout", source.layout), "reads_as_written", False):
         return rows  # a refresh writes its rows grouped
     if undated_tasks:
@@ -99,6 +103,15 @@ def has_ratings(source: PromptSource) -> bool:
         row for part in datasets_of(source) for _, row in LogReader(part, ignore) if isinstance(row, Prompt)
     )
     return any(episode.reward is not None for row in rows for episode in episodes_of(row.metadata))
+
+
+def has_unread_ratings(source: PromptSource, column: str) -> bool:
+    """Whether a column with a rating's name has several values, in a dataset without `reward_column: false`."""
+    for part in (each for each in datasets_of(source) if each.reward_column is not False):
+        cells = (row.values.get(column) for row in islice(read_rows(part), part.limit))
+        if any(one != other for one, other in pairwise(each for each in cells if not is_empty(each))):
+            return True
+    return False
 
 
 def is_named_log(source: PromptSource) -> bool:
@@ -141,6 +154,7 @@ def _records(
     taken: Counter[str],
     rewrite: Rewrite | None = None,
     own_reader: OwnReader = lambda part: None,
+    has_all_splits: bool = False,
 ) -> Iterator[Prompt | Failure]:
     """The rows of a source, or of its mix, without those that it is not to have."""
     with ExitStack() as stack:
@@ -160,7 +174,8 @@ def _records(
         if source.mix:
             parts = [
                 _counted(
-                    own_reader(part) or _records(part, record, look, seen, taken, None, own_reader),
+                    own_reader(part)
+                    or _records(part, record, look, seen, taken, None, own_reader, has_all_splits),
                     part.name,
                     taken,
                 )
@@ -169,10 +184,10 @@ def _records(
             rows = islice(mixed(parts, [part.weight for part in source.mix]), source.limit)
             rows = (_filtered(row, before) for row in rows)
         elif record is GivenPrompt:
-            rows = (_filtered(row, before) for _, row in LogReader(source, look))
+            rows = (_filtered(row, before) for _, row in LogReader(source, look).rows(has_all_splits))
         else:
             reader = RowReader(source, look, record is Prompt, labelled=record is LabelledExample)
-            rows = _unique(reader, record, seen, before, rewrite)
+            rows = _unique(reader, record, seen, before, rewrite, has_all_splits)
         for row in rows:
             yield _filtered(row, after)
 
@@ -249,7 +264,7 @@ def _questions(source: PromptSource) -> Iterator[Question]:
     """
     for part in source.without:
         benchmark, is_usable, refused = _inside(source, part), False, ""
-        for row in read(benchmark, Prompt):
+        for row in read(benchmark, Prompt, has_all_splits=True):
             if isinstance(row, Failure):
                 refused = refused or f" (the first: {row.detail})"
             else:
@@ -266,9 +281,10 @@ def _unique(
     seen: IdSet,
     checks: Sequence[Check],
     rewrite: Rewrite | None,
+    has_all_splits: bool,
 ) -> Iterator[Prompt | Failure]:
     """Each content once. A row outside the range is not seen, so another part of a mix may take it."""
-    for where, row in rows:
+    for where, row in rows.rows(has_all_splits):
         found = _filtered(rewrite(row) if rewrite and isinstance(row, Prompt) else row, checks)
         if isinstance(found, Failure):
             yield found

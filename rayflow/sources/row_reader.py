@@ -43,8 +43,8 @@ from rayflow.sources.columns.winners import Verdicts
 from rayflow.sources.dedup import (
     normalized,
 )
-from rayflow.sources.files.locate import RawRow, read_rows
-from rayflow.sources.files.splits import split_in
+from rayflow.sources.files.locate import RawRow, read_rows, split_of_rows
+from rayflow.sources.files.splits import is_held_out, split_in
 from rayflow.sources.files.suffixes import form_of
 from rayflow.sources.holdout import UNIT_COLUMN
 from rayflow.sources.layouts.auto import Auto
@@ -58,7 +58,6 @@ from rayflow.sources.plain_rows import PlainRows
 from rayflow.sources.prompt_template import cell, cell_value, read_templated, written_target
 from rayflow.sources.published import GYM_REQUEST, gym_request, read_published
 from rayflow.sources.tool_conversations import uses_tools, without_nulls
-from rayflow.storage.paths import as_place
 
 FIRST_ROWS = 1000
 """Rows of a source that tell its layout, and whether its prompts have a column."""
@@ -117,7 +116,25 @@ class RowReader:
         self._labels: list[str] = []  # columns of the last row that called its answer good or bad
         self._roles: dict[str, str] | None = None  # what the columns of the last row were read as
         self.checks = ""
-        self._split = source.split if as_place(source.path).expanduser().is_file() else None
+        self._split = split_of_rows(source)
+        self._last: dict[str, Any] = {}  # the values of the last row
+
+    def rows(self, has_all_splits: bool) -> Iterator[tuple[str, Any]]:
+        """Its rows, of which none may be of a held-out split while another is of a different one.
+
+        Raises:
+            DataError: they are, and `has_all_splits` is false.
+        """
+        splits: dict[str, str] = {}
+        for where, row in self:
+            if not has_all_splits and isinstance(row, Prompt) and (split := split_in(self._last)):
+                splits.setdefault(str(split).strip().casefold(), str(split))
+                if len(splits) > 1 and any(map(is_held_out, splits)):
+                    raise DataError(
+                        f"{where}: the column 'split' has several splits. Set 'split' next to path to one of "
+                        f"{', '.join(splits.values())}. To read two of them, list the dataset twice."
+                    )
+            yield where, row
 
     def __iter__(self) -> Iterator[tuple[str, Any]]:
         rows: Iterator[_Row] = islice(self._rows(), self._source.limit)
@@ -131,7 +148,7 @@ class RowReader:
             if row.path is not path:
                 path, from_table = row.path, form_of(row.path.name) in _TABLES
                 self._is_columnar = form_of(row.path.name) in _COLUMNAR
-            where = f"{row.path}, row {row.number}"
+            where, self._last = f"{row.path}, row {row.number}", row.values
             try:
                 if (values := self._values(row, task)) is not row.values:
                     row = row._replace(values=values)
@@ -253,7 +270,9 @@ class RowReader:
             yield self._taken(replace(made, metadata=json_text(merged) if merged else ""))
 
     def _check_split(self, row: dict[str, Any]) -> None:
-        if self._split is not None and (split := split_in(row)) not in (None, self._split):
+        if self._split is None or (split := split_in(row)) is None:
+            return
+        if str(split).strip().casefold() != self._split.strip().casefold():
             raise RowError(OTHER_SPLIT, f"is in split '{split}', not '{self._split}'")
 
     def _with_metadata(self, row: NamedRow, from_table: bool = False) -> Prompt:

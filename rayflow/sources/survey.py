@@ -24,7 +24,6 @@ from rayflow.sources.columns.names import (
     is_question_part,
     standard,
 )
-from rayflow.sources.files.splits import is_held_out, split_in
 from rayflow.sources.published import FIRST_TURN
 from rayflow.sources.read import DROPPED, OTHER_CHECKS, Look
 
@@ -49,7 +48,6 @@ class Survey:
         num_targets, num_pairs, num_responses, num_scored: rows that have any.
         num_guessed: rows whose prompt is the common beginning of two texts.
         num_repeated: rows whose answers begin with their prompt once more.
-        splits: usable rows by the split that they name.
         turn_keys: those of `columns` that are keys of turns, such as "messages.reasoning".
         num_texts: usable rows whose prompt is read as it stands, in no chat template.
         num_templated: those that begin as a chat template writes them.
@@ -76,7 +74,6 @@ class Survey:
     num_quoting: int = 0
     num_rendered: int = 0
     num_wrapped: int = 0
-    splits: Counter[str] = field(default_factory=Counter)
     turn_keys: set[str] = field(default_factory=set)
     _last: Canonical | None = None
 
@@ -129,8 +126,6 @@ class Survey:
             values, self._last = self._last.values, None
             if isinstance(values.get("chosen"), str) and not (values.get("prompt") or values.get("messages")):
                 self.num_guessed += not values["chosen"].startswith("\n\nHuman:")
-            if isinstance(split := split_in(values), str):
-                self.splits[split] += 1
         self.num_templated += row.prompt is not None and is_templated(row.prompt)
         self.num_targets += bool(row.target)
         self.num_texts += row.prompt is not None
@@ -218,11 +213,6 @@ class Survey:
             )
         for name in self.taken_as(FIRST_TURN):
             told.append(f"'{name}' contains several user questions: only the first is used.")
-        if len(self.splits) > 1 and any(map(is_held_out, self.splits)):
-            told.append(
-                f"Rows of several splits are read together: {_listed(self.splits)}. Set 'split' next to path to "
-                "one of them, to avoid training on evaluation data."
-            )
         if self.num_guessed:
             told.append(
                 "There is no prompt column, so the common prefix of a row's two responses is used as its prompt. "

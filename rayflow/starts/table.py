@@ -14,11 +14,11 @@ from rayflow.config.load import load_options
 from rayflow.core.formatting import count
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import ConfigError, DataError
-from rayflow.sources.columns.names import KNOWN, LOGGED_RESPONSES, standard
+from rayflow.sources.columns.names import KNOWN, standard
 from rayflow.sources.files.locate import read_rows
 from rayflow.sources.logs.ratings import reward_column
 from rayflow.sources.prompt_template import template_fields, written_target
-from rayflow.sources.read import read
+from rayflow.sources.read import has_unread_ratings, read
 from rayflow.starts.feedback import Feedback, feedback_of
 from rayflow.starts.held_out import evaluation_fraction
 from rayflow.starts.task import Answers, task_of
@@ -125,9 +125,11 @@ def fitted(table: Table, reward: str | None, folder: Path) -> Fit:
             raise DataError(f"--answer: the column '{column}' of {table.path} is empty.")
         _fit_answers(fit, column, answers, reward)
         _fit_other_columns(fit, table, first)
-        if standard(column) in LOGGED_RESPONSES and (rating := reward_column(dict.fromkeys(columns))):
-            fit.told.append(
-                f"Warning: every answer is trained, whatever its '{rating}'. For a log, omit --answer."
+        rating = reward_column(dict.fromkeys(name for name in columns if name != column))
+        if rating and has_unread_ratings(source, rating):
+            raise ConfigError(
+                f"--answer would train every answer, whatever its '{rating}'. For a rated log, omit --answer. If "
+                "every answer is good, add --set reward_column=false."
             )
     elif reward not in _WITH_ANSWERS and (feedback := feedback_of(source)):
         fit.feedback = feedback

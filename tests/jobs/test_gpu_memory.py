@@ -27,7 +27,7 @@ GIB = {
     "cross-encoder/ms-marco-MiniLM-L6-v2": 0.09,
 }
 MACHINES = {"8b-lora": (22, 20), "8b-node": (79, 47), "8b-rso": (79, 47), "smoke": (22, 4)}
-MACHINES["smoke-rounds"] = MACHINES["smoke"]
+MACHINES["smoke-rounds"] = MACHINES["smoke-sleep"] = MACHINES["smoke"]
 """GiB of one GPU, and of a training on it by the plan."""
 
 

@@ -180,14 +180,10 @@ def test_a_search_holds_the_gpu_hours_that_the_manual_gives(tmp_path: Path) -> N
 
 
 @pytest.mark.long
-def test_the_head_has_room_for_a_searchs_averages_in_a_bucket(tmp_path: Path) -> None:
+def test_a_worker_needs_disk_for_a_searchs_models_in_a_bucket(tmp_path: Path) -> None:
     in_bucket = (*DEDICATED, "--set=runs_dir=s3://bucket/runs")
     assert "evicts" not in render(tmp_path, *in_bucket)
-    head = yaml.safe_load((tmp_path / "raycluster.yaml").read_text())["spec"]["headGroupSpec"]
-    assert head["template"]["spec"]["containers"][0]["resources"]["requests"]["ephemeral-storage"] == "66Gi"
-    said = render(tmp_path, *in_bucket, "--set=ephemeral_storage=100Gi", "--set=head_ephemeral_storage=20G")
-    assert "head_ephemeral_storage is 20G, and the job may keep 46 GiB" in said
-    assert " ephemeral_storage is 100Gi" in said
+    assert "ephemeral_storage is 100Gi" in render(tmp_path, *in_bucket, "--set=ephemeral_storage=100Gi")
 
 
 @pytest.mark.long

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from types import SimpleNamespace
 
 import numpy as np
@@ -12,11 +13,12 @@ import pytest
 from rayflow.config import PoolOptions
 from rayflow.config.run import ComputeOptions
 from rayflow.core.registry import resolve
-from rayflow.core.rows import Accepted, Reference, Scores
+from rayflow.core.rows import Accepted, Int32s, Reference, Scores, Tokens
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardWorker, read_rows
+from rayflow.pipeline.stages.reference import mismatch_of
 from rayflow.pipeline.stages.select import RangeStage, SelectStage
-from rayflow.report.selection import reference_section, selection_section
+from rayflow.report.selection import selection_section
 from rayflow.storage.artifact import Artifact, Shards
 from tests.report.test_distributions import Ends, ends_of, store
 
@@ -88,6 +90,11 @@ def test_the_range_is_found_shard_by_shard(scores: Artifact, peak: Callable, tmp
     assert peak(lambda: RangeStage(name="range", inputs=("score",)).run(context)) < MOST
 
 
+@dataclass(frozen=True, kw_only=True)
+class AcceptedTokens(Tokens):
+    accepted: Int32s
+
+
 def test_the_reference_is_compared_shard_by_shard(peak: Callable, tmp_path) -> None:
     differences = np.random.default_rng(1).normal(size=(NUM_SHARDS, NUM_PROMPTS, N)).astype(np.float32)
     differences[3:, :, ::2] = np.nan
@@ -100,7 +107,18 @@ def test_the_reference_is_compared_shard_by_shard(peak: Callable, tmp_path) -> N
         for i, shard in enumerate(differences)
     ]
     stored, found = store(Artifact(tmp_path / "06-reference"), Reference, shards), []
-    assert peak(lambda: found.append(reference_section(stored, "recompute", threshold=0.5))) < MOST
+    ids, every = np.zeros(3, np.int32), np.arange(N, dtype=np.int32)
+    responses = [
+        [
+            AcceptedTokens(
+                prompt_id=row.prompt_id, prompt_token_ids=ids, token_ids=(ids,) * N, accepted=every
+            )
+            for row in shard
+        ]
+        for shard in shards
+    ]
+    sampled = store(Artifact(tmp_path / "02-sample"), AcceptedTokens, responses)
+    assert peak(lambda: found.append(mismatch_of([sampled, stored]))) < MOST
     known = np.abs(differences[np.isfinite(differences)].astype(np.float64))
-    assert (found[0].num_compared, found[0].max_difference) == (known.size, known.max())
-    assert found[0].mean_difference == pytest.approx(known.mean())
+    assert (found[0].num_compared, found[0].largest) == (known.size, known.max())
+    assert found[0].mean == pytest.approx(known.mean())

@@ -3,10 +3,12 @@
 import numpy as np
 import pytest
 
+from rayflow.errors import ConfigError
 from rayflow.losses.sigmoid_norm import SigmoidNorm
 from rayflow.pairing.labels import without_poor_ties
 from rayflow.pipeline.checks.accepted import stored_accepted_warning
-from rayflow.pipeline.checks.settings import unread_settings
+from rayflow.pipeline.checks.settings import check_method
+from rayflow.pipeline.method import Method
 from rayflow.pipeline.trl_export import trl_rows
 from tests.pipeline.helpers import run_data, with_settings
 from tests.refresh.conftest import DAYS, Nightly
@@ -68,10 +70,12 @@ def test_accepted_responses_that_break_a_limit_are_named_before_training(setting
     )
 
 
-@pytest.mark.parametrize(
-    ("loss", "select", "warns"),
-    [("sft_dpo", None, True), ("sft_dpo", {"min_reward": 4}, False), ("dpo", None, False)],
-)
-def test_a_log_is_not_imitated_without_a_floor_or_a_warning(settings, loss, select, warns):
-    config = with_settings(settings, source="given", select=select, train={"loss": loss})
-    assert any("even a bad one" in each for each in unread_settings(config)) == warns
+def test_a_log_is_not_imitated_without_a_floor(settings):
+    def check(loss, select=None):
+        config = with_settings(settings, source="given", select=select, train={"loss": loss})
+        check_method(config, Method(config))
+
+    with pytest.raises(ConfigError, match="even a bad one. Set select.min_reward"):
+        check("sft_dpo")
+    check("sft_dpo", {"min_reward": 4})
+    check("dpo")

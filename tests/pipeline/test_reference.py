@@ -6,18 +6,21 @@ import asyncio
 import io
 import shutil
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
 import torch
 from rich.console import Console
 
+import rayflow
 from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.core.options import build
 from rayflow.core.rows import Endings
 from rayflow.core.schema import view
 from rayflow.engines.transformers import TransformersEngine
+from rayflow.errors import StageError
 from rayflow.models.loading import load_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
@@ -80,6 +83,41 @@ def test_recomputed_values_are_used_and_compared_with_the_samplers(settings):
     summary = read_json(plan.config.root / "summary.json")["reference"]
     assert summary["num_compared"] == 4 * len(of_accepted(plan))
     assert 0 <= summary["mean_difference"] <= summary["max_difference"] < 1e-3
+
+
+class Noisy(TransformersEngine):
+    class Config(TransformersEngine.Config):
+        nats_per_token: float
+
+    async def generate(self, prompt_token_ids, sampling, seed):
+        made, rng = await super().generate(prompt_token_ids, sampling, seed), np.random.default_rng(seed)
+        errors = [rng.normal(0, self.options.nats_per_token, len(ids)).sum() for ids in made.token_ids]
+        return replace(made, logprobs=made.logprobs + np.float32(errors))
+
+
+def noisy(settings, nats_per_token, num_tokens):
+    engine = {"kind": f"{__name__}:Noisy", "dtype": "float32", "nats_per_token": nats_per_token}
+    lengths = {"min_tokens": num_tokens - 1, "max_tokens": num_tokens}
+    return settings | {"sample": settings["sample"] | lengths | {"engine": engine}}
+
+
+@pytest.mark.long
+def test_rounding_errors_of_long_responses_raise_no_alarm(settings):
+    summary = read_json(
+        run(noisy(settings, 0.04, 400), source="sampler", check_fraction=1.0).config.root / "summary.json"
+    )
+    assert 0.5 < summary["reference"]["mean_difference"] < summary["reference"]["threshold"]
+    assert not any("differ from the reference" in note for note in summary["notes"])
+
+
+def test_nothing_is_trained_on_a_samplers_wrong_log_probabilities(settings):
+    with pytest.raises(StageError, match="more than rounding explains"):
+        rayflow.run(
+            noisy(settings, 1.0, 8),
+            {"reference.source": "sampler", "reference.check_fraction": 1},
+            quiet=True,
+        )
+    assert not list(Path(settings["runs_dir"]).glob("*/*-train/model"))
 
 
 def test_the_samplers_values_cost_no_pass_of_the_reference(settings, monkeypatch):

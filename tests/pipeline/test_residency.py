@@ -85,7 +85,7 @@ def test_each_round_gets_new_prompts_and_more_rounds_can_follow(reloading, promp
     stored = first[0].artifacts["train"].manifest()
     plans = run(reloading, rounds={"num": 3, "prompts_per_round": 3})
     numbers = [[int(row["prompt"][-2]) for row in rows(plan, "prompts")] for plan in plans]
-    assert numbers == [[0, 1, 2], [3, 4, 5], [6, 7, 8]]
+    assert [len(each) for each in numbers] == [3, 3, 3] and len(set(sum(numbers, []))) == 9
     assert plans[0].artifacts["train"].manifest() == stored
 
 

@@ -63,8 +63,8 @@ def test_the_patches_of_ray_fit_the_installed_version():
 
 def test_a_cluster_whose_ray_does_not_fit_is_refused():
     assert f'>=2.{RAY_VERSIONS[0][1]},<2.{RAY_VERSIONS[-1][1] + 1}"' in (ROOT / "pyproject.toml").read_text()
-    for version in ("2.60.0", "2.63.1", "3.0.0.dev0", ""):
+    for version in ("2.60.0", "2.61.1", "3.0.0.dev0", ""):
         check_ray_version(version, "http://head:8265")
-    for version in ("2.55.1", "2.64.0"):
+    for version in ("2.55.1", "2.62.0"):
         with pytest.raises(JobError, match=rf"runs Ray {version}, and rayflow needs 2\.60 to 2\.63"):
             check_ray_version(version, "http://head:8265")

@@ -90,10 +90,6 @@ WARNED = {
         [{"prompt": ASKED}, {"messages": [said("user", "Hi")]}],
         "plain text, and the others are chats",
     ),
-    "several splits": (
-        [{"prompt": ASKED, "split": "train"}, {"prompt": "Hi", "split": "test"}],
-        "Rows of several splits are read together: 1 train, 1 test",
-    ),
 }
 
 

@@ -35,7 +35,9 @@ class Scripted(FakeEngine):
             raise ValueError("the engine is down")
         number = int(re.findall(r"\d+", self.tokenizer.decode(prompt_token_ids))[-1])
         gain = 500 * ("-train" in self._model)
-        texts = tuple(f"ticket scores {gain + number * index}" for index in range(1, sampling.num_candidates + 1))
+        texts = tuple(
+            f"ticket scores {gain + number * index}" for index in range(1, sampling.num_candidates + 1)
+        )
         ids = tuple(np.array(self.tokenizer.encode(text), np.int32) for text in texts)
         return Generation(texts, ids, np.zeros(len(texts), np.float32), ("stop",) * len(texts))
 

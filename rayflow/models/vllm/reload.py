@@ -1,4 +1,4 @@
-"""New weights for a running vLLM engine: when they fit, and how a CPU engine loads them.
+"""New weights for a running vLLM engine: when they fit, and how its workers load them.
 
 On GPUs vLLM's own `reload_weights` does it, in place, so that CUDA graphs stay valid. On CPU every linear layer
 computes with a repacked copy of its weight, and `reload_weights` leaves that copy stale in a tied `lm_head`.
@@ -10,8 +10,8 @@ import gc
 from typing import Any
 
 WORKER_EXTENSION = "rayflow.models.vllm.reload.ModelReplacer"
-REPLACE = "replace_model"
-"""The method of `ModelReplacer`, for vLLM's `collective_rpc`."""
+REPLACE, RELOAD = "replace_model", "reload_all_weights"
+"""The methods of `ModelReplacer`, for vLLM's `collective_rpc`."""
 
 _SET_BY_THE_RUNNER = ("kv_cache", "isa")
 """Attributes that an attention layer gets after loading: its cache, and the instruction set of its kernel."""
@@ -35,14 +35,34 @@ def _computed_with(config: dict[str, Any]) -> dict[str, Any]:
 
 
 class ModelReplacer:
-    """A vLLM worker extension for CPU engines in eager mode: its method runs in each worker process."""
+    """A vLLM worker extension: its methods run in each worker process."""
 
     model_runner: Any
     vllm_config: Any
     _has_replaced_model = False
 
+    def reload_all_weights(self, path: str) -> None:
+        """On a GPU. vLLM only logs a layer that it has not loaded, so the former weights become NaN first.
+
+        Raises:
+            RuntimeError: some still are.
+        """
+        import torch
+
+        def weights() -> dict[str, Any]:
+            parameters = self.model_runner.get_model().named_parameters()
+            # Single numbers are the scales of an attention layer, which few checkpoints have.
+            return {name: each for name, each in parameters if each.is_floating_point() and each.numel() > 1}
+
+        with torch.inference_mode():
+            for weight in weights().values():
+                weight.data.fill_(torch.nan)
+        self.reload_weights(weights_path=path)  # type: ignore[attr-defined]
+        if stale := [name for name, weight in weights().items() if weight.data.max().isnan()]:
+            raise RuntimeError(f"{len(stale)} of its weights were not reloaded, such as {stale[0]}")
+
     def replace_model(self, path: str) -> None:
-        """Load the model in `path` as at the engine's start, and give its layers the existing KV cache."""
+        """On CPU, in eager mode: load the model as at the engine's start, and give its layers the existing KV cache."""
         from vllm.config import set_current_vllm_config
 
         config, runner = self.vllm_config, self.model_runner

@@ -34,7 +34,7 @@ from rayflow.models.chat.template import (
 from rayflow.models.resolve import chat_template, context_length, load_tokenizer, resolve_model
 from rayflow.pipeline.checks.lengths import short_responses
 from rayflow.pipeline.checks.long_prompts import long_prompts
-from rayflow.pipeline.checks.ratings import ignored_ratings
+from rayflow.pipeline.checks.ratings import check_ratings_are_read
 from rayflow.pipeline.checks.tokenization import tokenization_notes
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
@@ -130,6 +130,8 @@ def look_at(plan: Plan) -> list[Looked]:
     for name, stage in plan.stages.items():
         if not isinstance(stage, PromptStage | GivenStage) or isinstance(stage, BundledPromptStage):
             continue
+        if isinstance(stage, PromptStage) and stage.snapshot is not None:
+            continue
         stored = plan.artifacts[name]
         is_stored = stored.committed and not stored.changes(plan.identities[name])
         if is_stored and not _may_lack_columns(plan, stage):
@@ -159,9 +161,8 @@ def look_at(plan: Plan) -> list[Looked]:
             where = "" if seen.is_whole else f" in its first {seen.num_rows:,} rows"
             raise no_prompts(stage.source, seen.num_rows, example, where)
         if name == "prompts" and isinstance(plan.config, RunConfig):
-            looked = replace(
-                looked, doubts=(*short_responses(plan.config, seen.first), *ignored_ratings(plan, seen))
-            )
+            check_ratings_are_read(plan, seen)
+            looked = replace(looked, doubts=tuple(short_responses(plan.config, seen.first)))
         elif isinstance(stage, PromptStage):
             looked = replace(looked, doubts=tuple(long_prompts(plan, stage)))
         found.append(looked)
@@ -208,7 +209,10 @@ def _has_metadata(prompts: Artifact) -> bool:
 
 def surveyed(stage: PromptStage | GivenStage) -> Survey:
     """What a stage will read of its source, by its first rows."""
-    key = (stage.source.model_dump_json(), type(stage), repr(stage.identity()), MAX_REFUSED)
+    if isinstance(stage, PromptStage):
+        stage = stage.undrawn
+    is_copy = getattr(stage, "snapshot", None) is not None  # its columns are not known
+    key = (stage.source.model_dump_json(), type(stage), repr(stage.identity()), is_copy, MAX_REFUSED)
     if key not in _seen:
         _seen[key] = _survey(stage)
     return _seen[key]

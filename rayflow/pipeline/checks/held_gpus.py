@@ -74,10 +74,8 @@ def _search_turns(
     measuring = list(_turns(plan.inner(search.inner_steps, plan.config.root), per_model, num_steps))
     training = _turn(plan, [search], clock_hours[search.name] / trainings)
     size = None if search.options.adapter else model_size(search.model)
-    average = _Turn(set(), size.parameters * _AVERAGE_SECONDS / 3600 if size else 0.0)
-    compute = plan.config.compute
-    if compute.evaluate_on_trainers and compute.train.resources and compute.resident_workers is not True:
-        average = _Turn(training.groups, average.hours / max(1.0, compute.train.num_cpus))
+    core_hours = size.parameters * _AVERAGE_SECONDS / 3600 if size else 0.0
+    average = _Turn(training.groups, core_hours / max(1.0, plan.config.compute.train.num_cpus))
     return trainings * [training, *measuring] + averages * [average, *measuring]
 
 

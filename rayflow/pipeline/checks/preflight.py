@@ -32,6 +32,7 @@ from rayflow.pipeline.method import Method
 from rayflow.pipeline.placement import place
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import CheckContext
+from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.sources.files.locate import source_digest
 
@@ -51,7 +52,9 @@ def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[
     Raises:
         DataError, ModelError, ConfigError: with what to mend.
     """
-    for source in plan.config.sources:
+    # A job of rounds has checked its datasets before it stored them.
+    is_copied = any(isinstance(stage, PromptStage) and stage.snapshot for stage in plan.stages.values())
+    for source in () if is_copied else plan.config.sources:
         source_digest(source)
     looked = look_at(plan)
     for each in looked:
@@ -64,6 +67,8 @@ def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[
         stage.check(CheckContext(plan.config, plan.stages, plan.artifacts[name].committed, name in pending))
     if isinstance(plan.config, RunConfig):
         _check_run(plan.config, plan.method)
+        if not is_copied:
+            check_data(plan.config, plan.method)
         check_sources(plan, looked)
         looked = [_with_gold_warnings(plan, each) for each in looked]
         looked = check_rewards(plan, plan.config.rewards, looked, redo)
@@ -121,4 +126,3 @@ def _check_run(config: RunConfig, method: Method) -> None:
     for name, options in config.evaluate.rewards.items():
         check_compares(build("reward", options), f"evaluate.rewards.{name}")
     check_method(config, method)
-    check_data(config, method)

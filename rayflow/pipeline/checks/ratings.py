@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 from rayflow.config import RunConfig
+from rayflow.errors import ConfigError
 from rayflow.pipeline.plan import Plan
 from rayflow.sources.logs.ratings import reward_column
+from rayflow.sources.read import has_unread_ratings
 from rayflow.sources.survey import Survey
 
 
-def ignored_ratings(plan: Plan, seen: Survey) -> list[str]:
-    """A warning that names `source: given`."""
+def check_ratings_are_read(plan: Plan, seen: Survey) -> None:
+    """Only the user knows which rating is good.
+
+    Raises:
+        ConfigError: the run would imitate responses whose ratings differ.
+    """
     config, method = plan.config, plan.method
     assert isinstance(config, RunConfig) and method is not None
     column = reward_column({name: None for name, uses in seen.columns.items() if not uses["target"]})
     if column is None or config.source == "given" or set(seen.columns[column]) == {"label"}:
-        return []
+        return
     if config.source == "direct":
         is_imitated = method.needs.imitates and seen.num_responses > seen.num_pairs
     else:
@@ -22,9 +28,9 @@ def ignored_ratings(plan: Plan, seen: Survey) -> list[str]:
         is_imitated = bool(seen.num_targets) and (
             config.source == "targets" or method.needs.targets or checks_calls
         )
-    if not is_imitated:
-        return []
-    return [
-        f"The column '{column}' looks like a reward or a rating, and source '{config.source}' ignores it: the model "
-        "would learn the failures too. To select by it, set source: given."
-    ]
+    if is_imitated and has_unread_ratings(config.prompts.train, column):
+        raise ConfigError(
+            f"{config.prompts.train.name}: the column '{column}' looks like a reward or a rating, and source "
+            f"'{config.source}' ignores it, so the model would learn the failures too. To select by it, set source: "
+            "given and select.min_reward. If every response is good, set reward_column: false next to path."
+        )

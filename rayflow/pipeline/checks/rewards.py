@@ -103,7 +103,9 @@ def _sources(plan: Plan, options: KindOptions, redo: Collection[str]) -> list[Pr
     return [
         stage
         for stage in inputs
-        if isinstance(stage, PromptStage) and not stage.source.layout.kind.startswith(_REFRESH_LAYOUTS)
+        if isinstance(stage, PromptStage)
+        and stage.snapshot is None
+        and not stage.source.layout.kind.startswith(_REFRESH_LAYOUTS)
     ]
 
 
@@ -131,7 +133,7 @@ def _check_source(
 
 
 def _source_rows(stage: PromptStage) -> Iterable[Prompt]:
-    survey = surveyed(stage)
+    stage, survey = stage.undrawn, surveyed(stage)
     if survey.is_whole and len(survey.first) == survey.num_usable:
         return survey.first
     if stage.is_grouped and not survey.is_whole:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from rayflow.pipeline.stages.search import SearchStage
 from rayflow.pipeline.stages.set_aside import SetAsideStage, num_set_aside
 from rayflow.selection.base import selection_needs
 from rayflow.sources.files.locate import data_files
+from rayflow.sources.survey import Survey
 
 _TEXT_BYTES = 4
 """Of a prompt's text for each of its tokens; no tokenizer is loaded for an estimate."""
@@ -141,13 +143,17 @@ def _source_rows(plan: Plan, stage: Stage) -> int | None:
         seen = surveyed(stage)
     except DataError:  # a study has still to write it
         return None
+    return num_unstored(stage, seen)
+
+
+def num_unstored(stage: PromptStage, seen: Survey) -> int | None:
+    """About how many rows a stage will store, by the survey of its source."""
+    # A snapshot and a survey have only the rows of the span.
+    if stage.snapshot is not None:
+        return replace(stage, span=None).num_taken(stage.snapshot.manifest().num_rows)
     if seen.is_whole:
-        return seen.num_usable
-    total = num_rows(stage.source)
-    if stage.span is None:
-        return total
-    start, stop = stage.span
-    return min(stop, total or stop) - start
+        return replace(stage, span=None).num_taken(seen.num_usable)
+    return stage.num_taken(num_rows(stage.source))
 
 
 def num_rows(source: PromptSource) -> int | None:

@@ -63,19 +63,8 @@ def unread_settings(config: RunConfig) -> list[str]:
         *_of_one_process(config),
         *_of_pairs(config, method),
         *_of_samples(config),
-        *_of_log(config, method),
     ]
     return [*told, *right_wrong_warnings(config, method)]
-
-
-def _of_log(config: RunConfig, method: Method) -> list[str]:
-    """Only the user knows which rating is good."""
-    if config.source != "given" or not method.imitates_best or method.imitation_floor is not None:
-        return []
-    return [
-        f"Loss '{config.train.loss.kind}' imitates each prompt's best response, even a bad one. Set select.min_reward "
-        "to the lowest reward of a good response, or train.loss: dpo to learn only the preferences."
-    ]
 
 
 def _of_evaluation(evaluate: EvaluationOptions) -> list[str]:
@@ -231,6 +220,12 @@ def check_method(config: RunConfig, method: Method) -> None:
         raise ConfigError(
             f"select.scale 'global' measures one range for all prompts, and rewards of '{config.reward.kind}' are "
             "relative to the other responses of their prompt. Use scale: prompt."
+        )
+    if config.source == "given" and method.imitates_best and method.imitation_floor is None:
+        raise ConfigError(
+            f"Loss '{config.train.loss.kind}' imitates each prompt's best response, even a bad one. Set "
+            "select.min_reward to the lowest reward of a good response, or train.loss: dpo to learn only the "
+            "preferences."
         )
     if config.source == "sampled":
         _check_drawn(config, method)

@@ -24,7 +24,7 @@ from rayflow.endpoints.usage import Usage, money
 from rayflow.errors import DataError, RewardError
 from rayflow.pipeline.accounts import spent_so_far
 from rayflow.pipeline.checks.data import surveyed
-from rayflow.pipeline.checks.row_counts import num_rows, rows_after_set_aside
+from rayflow.pipeline.checks.row_counts import num_unstored, rows_after_set_aside
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage, read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
@@ -100,7 +100,7 @@ def _prompts(plan: Plan, source: PromptStage, is_redone: bool) -> tuple[Sequence
         seen = surveyed(source)
     except DataError:  # a study has still to write it
         return (), None
-    return seen.first[:SAMPLED_PROMPTS], seen.num_usable if seen.is_whole else num_rows(source.source)
+    return seen.first[:SAMPLED_PROMPTS], num_unstored(source, seen)
 
 
 def _pending_share(plan: Plan, stage: Stage) -> float:

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from rayflow.config import RunConfig
+from rayflow.core.rows import Prompt
 from rayflow.engines.base import engine_needs
 from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
@@ -30,6 +31,7 @@ from rayflow.pipeline.plans.samplers import training_samplers
 from rayflow.pipeline.plans.trainer_nodes import on_trainer_nodes
 from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.beta import BetaStage
+from rayflow.pipeline.stages.draw import DrawnPromptStage
 from rayflow.pipeline.stages.encode import EncodeStage, EncodeTargetStage
 from rayflow.pipeline.stages.given import ColumnScoreStage, EpisodeScoreStage, EpisodeStage
 from rayflow.pipeline.stages.pair import PairStage
@@ -156,16 +158,22 @@ def _reference(config: RunConfig, method: Method) -> ReferenceStage:
     )
 
 
+def _prompts(config: RunConfig, record: type[Prompt]) -> PromptStage:
+    rows: dict[str, Any] = {
+        "name": "prompts",
+        "source": training_source(config),
+        "shard_size": config.compute.shard_size,
+        "writes": record,
+        "span": config.prompts.train_range,
+    }
+    size = config.prompts.train_size
+    return PromptStage(**rows) if size is None else DrawnPromptStage(**rows, size=size, seed=config.seed)
+
+
 def _given(config: RunConfig, model: str, method: Method) -> list[tuple[Stage, ...]]:
     """The data's own responses, scored where the loss reads rewards, or its targets."""
     answers = "responses" if config.source == "direct" else "target"
-    prompts = PromptStage(
-        name="prompts",
-        source=training_source(config),
-        shard_size=config.compute.shard_size,
-        writes=method.given,
-        span=config.prompts.train_range,
-    )
+    prompts = _prompts(config, method.given)
     # A loss that imitates what it is given, such as cross_entropy, gets the preferred responses.
     preferred = config.source == "direct" and not method.needs.rejected
     encode = EncodeStage(
@@ -199,13 +207,7 @@ def _sampled(config: RunConfig, method: Method) -> list[tuple[Stage, ...]]:
 
     A stream keeps its engines until it ends, so further draws in the same one would need an engine each.
     """
-    prompts = PromptStage(
-        name="prompts",
-        source=training_source(config),
-        shard_size=config.compute.shard_size,
-        writes=method.prompts,
-        span=config.prompts.train_range,
-    )
+    prompts = _prompts(config, method.prompts)
     if config.source == "given":
         earlier, (sample, *scoring) = [], _episodes(config, method)
     else:

@@ -6,14 +6,11 @@ whose threshold rises): those stages are shared as files and not computed again.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
-from itertools import chain, repeat
 from typing import Any, TypeVar
 
 from rayflow.config import RoundOptions, RunConfig, override
 from rayflow.config.run import RunBudget, ValidationOptions
-from rayflow.core.rows import Prompt
 from rayflow.core.seeds import derive
 from rayflow.endpoints.options import Budget
 from rayflow.errors import ConfigError
@@ -23,7 +20,6 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.samplers import sampling_seed_of
 from rayflow.pipeline.rounds.history import History, Round, round_name
 from rayflow.pipeline.stages.base import Step
-from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.reference import ReferenceStage
 from rayflow.pipeline.stages.train import TrainStage
 from rayflow.storage.artifact import differences
@@ -78,7 +74,13 @@ def chosen_config(config: RunConfig, round_: Round, model: str) -> RunConfig:
         weight = train.stay_close if round_.stay_close is None else round_.stay_close
         train = train.model_copy(update={"learning_rate": round_.learning_rate, "stay_close": weight})
         config = config.model_copy(update={"train": train})
-    return round_config(config, round_.number, model, round_.train_range)
+    if round_.train_size or round_.train_range:
+        rounds = config.rounds.model_copy(update={"prompts_per_round": round_.train_size})
+        prompts = config.prompts.model_copy(
+            update={"train_range": round_.train_range or config.prompts.train_range}
+        )
+        config = config.model_copy(update={"rounds": rounds, "prompts": prompts})
+    return round_config(config, round_.number, model)
 
 
 def without_evaluation(config: RunConfig) -> RunConfig:
@@ -114,45 +116,21 @@ def starting_at(config: Config, learning_rate: float | None) -> Config:
     return config.model_copy(update={"train": train.model_copy(update={"choose": choose})})
 
 
-def checked_rounds(config: RunConfig, ranges: Sequence[tuple[int, int] | None] = ()) -> list[RunConfig]:
+def checked_rounds(config: RunConfig) -> list[RunConfig]:
     """The configurations of all rounds, as far as they are known before the first policy is trained.
 
-    All of them now: what the last round cannot do is not to be found out after the others. Where the loop chooses
-    each round's prompts, `ranges` has them, and its last entry repeats.
+    All of them now: what the last round cannot do is not to be found out after the others.
 
     Raises:
         ConfigError: a round's overrides cannot be used, or would change what it takes over from the first round.
     """
     num = config.rounds.num
     numbers = range(1, 1 + (len(config.rounds.overrides) + 2 if num == "auto" else num))
-    spans = chain(ranges, repeat(ranges[-1] if ranges else None))
-    rounds = [round_config(config, number, config.model, next(spans)) for number in numbers]
+    rounds = [round_config(config, number, config.model) for number in numbers]
     if not config.rounds.resample:
         for number, each in enumerate(rounds[1:], start=2):
             _check_takes_over(rounds[0], each, number)
-    if config.rounds.prompts_per_round and not ranges:
-        _check_enough_prompts(rounds[-1], config.rounds)
     return rounds
-
-
-def _check_enough_prompts(last: RunConfig, rounds: RoundOptions) -> None:
-    """Refuse a dataset that ends before the last round has all its prompts.
-
-    Raises:
-        ConfigError: with the numbers.
-    """
-    plan, size = build_run_plan(last), rounds.prompts_per_round or 0
-    stage = plan.stages["prompts"]
-    assert isinstance(stage, PromptStage) and rounds.num != "auto"
-    if plan.artifacts["prompts"].committed:
-        return
-    found = sum(isinstance(row, Prompt) for row in replace(stage, span=(0, rounds.num * size)).read())
-    if found < rounds.num * size:
-        raise ConfigError(
-            f"{rounds.num} rounds of {size:,} new prompts need {rounds.num * size:,}, and {stage.source.name} has "
-            f"{found:,} usable ones. Lower rounds.num or rounds.prompts_per_round, or add prompts. With "
-            "rounds.num: auto, prompts are used again when they run out."
-        )
 
 
 def _check_takes_over(first: RunConfig, later: RunConfig, number: int) -> None:
@@ -191,13 +169,11 @@ def _check_own(overrides: dict[str, Any], number: int) -> None:
             )
 
 
-def round_config(
-    config: RunConfig, number: int, model: str, train_range: tuple[int, int] | None = None
-) -> RunConfig:
+def round_config(config: RunConfig, number: int, model: str) -> RunConfig:
     """The configuration of one round, from 1, that starts from `model`.
 
     The reference is that model or the original, as `rounds.reference` says; the evaluation always compares with the
-    original. Without `train_range`, each round has the next `prompts_per_round`.
+    original.
 
     Raises:
         ConfigError: its overrides cannot be used.
@@ -206,12 +182,11 @@ def round_config(
     for each in overrides:
         _check_own(each, number)
     if size := config.rounds.prompts_per_round:
-        if config.prompts.train_range is not None:
+        if config.prompts.train_size is not None:
             raise ConfigError(
-                "rounds.prompts_per_round sets prompts.train_range for each round: remove one of them."
+                "rounds.prompts_per_round sets prompts.train_size for each round: remove one of them."
             )
-        train_range = train_range or ((number - 1) * size, number * size)
-        prompts = config.prompts.model_copy(update={"train_range": train_range})
+        prompts = config.prompts.model_copy(update={"train_size": size})
         config = config.model_copy(update={"prompts": prompts})
     if config.rounds.num == 1:  # the run itself
         alone = config.model_copy(update={"rounds": RoundOptions()})

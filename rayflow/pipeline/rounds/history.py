@@ -3,6 +3,7 @@
 runs/<name>/
   config.yaml                the job's configuration
   rounds.json                this record
+  datasets/                  its copy of the prompts
   report.html, summary.json  the whole job
   round-1/, round-2/, ...    each a run of its own
 """
@@ -98,7 +99,8 @@ class Round:
 
     Attributes:
         start: the round whose model it continues.
-        train_range, learning_rate, stay_close: None leaves the job's setting.
+        train_size, learning_rate, stay_close: None leaves the job's setting.
+        train_range: the rows that it has in place of a draw.
         prompts, limits: fingerprints of the training dataset and of the limits. A change lets a finished job continue.
         has_former_reward: it trained under a reward that has been replaced since.
         validation: None while that is the job's first one.
@@ -108,7 +110,8 @@ class Round:
 
     number: int
     start: int = START
-    train_range: tuple[int, int] | None = None
+    train_size: int | None = None
+    train_range: tuple[int, int] | None = field(default=None, compare=False)
     learning_rate: float | None = None
     stay_close: float | None = None
     prompts: str = field(default="", compare=False)

@@ -7,7 +7,6 @@ import sys
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import cached_property
 
 from rich.console import Console
 
@@ -32,13 +31,13 @@ from rayflow.pipeline.rounds.decisions import next_round
 from rayflow.pipeline.rounds.history import START, History, Round, read_history, round_name
 from rayflow.pipeline.rounds.new_reward import has_new_reward, with_stored_training
 from rayflow.pipeline.rounds.prompts import (
-    fixed_ranges,
+    check_enough_prompts,
     grown_validation,
-    next_range,
     num_usable,
     planned_validation,
 )
 from rayflow.pipeline.rounds.renewal import has_stamp, renew, with_stored_prompts
+from rayflow.pipeline.rounds.snapshots import Snapshots
 from rayflow.pipeline.rounds.weights import has_lost_model, set_aside_round
 from rayflow.pipeline.run_dir import locked, open_run, store_config
 from rayflow.pipeline.stages.prompts import source_identity
@@ -72,6 +71,8 @@ class JobDir:
         self.common = loop_config(config, self.history)
         self.prompts = fingerprint(source_identity(config.prompts.train))
         self.limits = fingerprint(config.limits.identity())
+        self._snapshots = Snapshots(self.root, console)
+        self._has_compared_datasets = False
 
     def checked_plans(self) -> list[Plan]:
         """Those of `checked_rounds`, with the evaluation."""
@@ -79,22 +80,9 @@ class JobDir:
         if not (common.train.rates or common.train.searches):
             train = common.train.model_copy(update={"learning_rate": first.learning_rate})
             common = common.model_copy(update={"train": train})
-        ranges = [first.train_range] if self.history.is_auto else self._fixed_ranges
-        return [self._plan_of(*each) for each in enumerate(checked_rounds(common, ranges), start=1)]
-
-    @cached_property
-    def _fixed_ranges(self) -> list[tuple[int, int]]:
-        """Empty where each round simply has the next prompts."""
-        validation, rounds = self.history.validation, self.config.rounds
-        if (
-            rounds.num == "auto"
-            or not rounds.prompts_per_round
-            or validation is None
-            or validation.border is None
-        ):
-            return []
-        checked_rounds(self.config)  # refuses a dataset that is too small even with the validation prompts
-        return fixed_ranges(self.common)
+        plans = [self._plan_of(*each) for each in enumerate(checked_rounds(common), start=1)]
+        check_enough_prompts(self.config)
+        return plans
 
     def plan(self, number: int, evaluated: bool = False) -> Plan:
         """Of a round that is in the history. Under `auto` it has the evaluation only on request."""
@@ -118,15 +106,13 @@ class JobDir:
         plan, rounds = build_run_plan(config), self.config.rounds
         if number > len(rounds.overrides) + 1:
             plan = without_repeated_checks(plan)
+        plan = self._snapshots.applied(plan, tuple(self.root / round_name(each) for each in range(1, number)))
         return with_stored_prompts(plan, rounds.resample, self._force)
 
     def _planned(self, history: History) -> Round:
         """The round after the finished ones."""
         common, round_ = self.common, next_round(self.common, history)
-        if history.is_auto:
-            round_ = replace(round_, train_range=next_range(common, history))
-        elif ranges := self._fixed_ranges:
-            round_ = replace(round_, train_range=ranges[round_.number - 1])
+        round_ = replace(round_, train_size=common.rounds.prompts_per_round)
         train = common.train
         if round_.number == 1 and not (train.rates or train.searches):
             prompts = num_usable(common, common.rounds.prompts_per_round or sys.maxsize)
@@ -230,6 +216,8 @@ class JobDir:
         round_ = self._planned(history)
         if round_.number <= len(history.rounds):
             begun = history.rounds[round_.number - 1]
+            if begun.train_range:
+                round_ = replace(round_, train_size=None, train_range=begun.train_range)
             if begun == round_ or history.is_sequence:
                 round_ = replace(round_, prompts=begun.prompts or round_.prompts)
             else:
@@ -240,6 +228,7 @@ class JobDir:
         history.put(self._with_validation(round_))
         history.stop, history.max_drift = None, self.config.limits.max_drift
         history.write(self.root)
+        self._snapshots.take(self.plan(round_.number, evaluated=True))
         plan = self.plan(round_.number)
         self.renew(plan, self._force)
         store_config(self.config)  # only now: a refused configuration must not replace the stored one
@@ -254,12 +243,16 @@ class JobDir:
         for earlier in reversed(history.rounds[: round_.number]):
             if (stored := committed_stage(self.root / earlier.name, VALIDATION)) and stored.identity:
                 validation = earlier.validation
-                if earlier.number < round_.number and stored.identity["content"] != source_digest(source):
+                is_due = earlier.number < round_.number and not self._has_compared_datasets
+                self._has_compared_datasets |= is_due
+                if is_due and stored.identity["content"] != source_digest(source):
                     validation = grown_validation(self.config, history.validation)
                     self._say(
                         f"Rounds are now compared on {validation.num_prompts:,} prompts of the changed {source.name}."
                     )
                 break
+        else:
+            self._has_compared_datasets = True  # the validation is yet to be read
         best = history.best
         is_outdated = best != START and history.rounds[best - 1].validation != validation
         has_rival = is_outdated and not has_lost_model(self.root / round_name(best))

@@ -55,7 +55,7 @@ def with_stored_prompts(plan: Plan, resamples: bool, force: Collection[str]) -> 
 def _how_read(identity: dict[str, Any]) -> dict[str, Any]:
     """A prompt stage's identity without the amount and the content of its data."""
     settings = {key: value for key, value in identity["config"].items() if key not in ("limit", "mix")}
-    return {"config": settings, "rows": identity["rows"], "range": identity.get("range")}
+    return {"config": settings, **{key: identity.get(key) for key in ("rows", "range", "draw")}}
 
 
 def stamp_of(plan: Plan) -> dict[str, float]:

@@ -50,10 +50,12 @@ def scale_back(plan: Plan, runner: Runner, console: Console) -> bool:
     with open_run(config):
         try:
             runner.start([])
-            if why_not_averaged(drift_start(config), model):
+            start = drift_start(config)
+            average = partial(write_average, start, model, scale, train.folder / _SCALED)
+            if runner.beside_trainers(
+                lambda log: why_not_averaged(start, model) or average(log), console.print
+            ):
                 return False
-            average = partial(write_average, drift_start(config), model, scale, train.folder / _SCALED)
-            runner.beside_trainers(average, console.print)
         finally:
             runner.stop()
         scaling = {

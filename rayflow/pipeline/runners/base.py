@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from rayflow.config import PoolOptions
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 Metrics = dict[str, float]
 Log = Callable[[str], None]
 OnStep = Callable[[Metrics], None]
+Result = TypeVar("Result")
 
 
 class Runner(Protocol):
@@ -51,8 +52,8 @@ class Runner(Protocol):
             The metrics of every step, from the first.
         """
 
-    def beside_trainers(self, work: Callable[[Log], None], log: Log) -> None:
-        """Call `work` here, or with `compute.evaluate_on_trainers` on a trainer's node. It logs its progress."""
+    def beside_trainers(self, work: Callable[[Log], Result], log: Log) -> Result:
+        """Call `work` on a trainer's node, which has the disk and the cores for whole models. It logs its progress."""
 
     def release(self) -> None:
         """End resident workers, so that the next step imports the user's code again."""

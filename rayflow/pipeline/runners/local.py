@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from rayflow.config import ComputeOptions, PoolOptions
-from rayflow.pipeline.runners.base import Log, Metrics, OnStep
+from rayflow.pipeline.runners.base import Log, Metrics, OnStep, Result
 from rayflow.pipeline.runners.bundles import bundles, gather_and_unwind, run_bundle
 from rayflow.pipeline.runners.resident import Residents
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
@@ -65,9 +65,9 @@ class LocalRunner:
             _train(job, on_step)
         return read_metrics(job.metrics_path)
 
-    def beside_trainers(self, work: Callable[[Log], None], log: Log) -> None:
+    def beside_trainers(self, work: Callable[[Log], Result], log: Log) -> Result:
         """In this process."""
-        work(log)
+        return work(log)
 
     def release(self) -> None:
         """Close the resident engine and reward."""

@@ -124,7 +124,7 @@ class EncodeStage(ShardStage):
         reason = why_no_place(load_tokenizer(self.model), self.chat)
         if reason is None:
             return
-        given = [row for row in islice(rows.read(), FIRST_ROWS) if isinstance(row, Prompt)]
+        given = [row for row in islice(rows.undrawn.read(), FIRST_ROWS) if isinstance(row, Prompt)]
         if sum(map(self.is_plain, given)) > context.config.max_failed_fraction * len(given):
             raise reason
 

@@ -15,7 +15,7 @@ from rich.console import Console
 
 from rayflow.config import PromptSource
 from rayflow.core.rows import Example, Failure, GivenPrompt, LabelledExample, Prompt
-from rayflow.core.schema import to_table
+from rayflow.core.schema import from_table, to_table
 from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.stages.base import StageContext, WholeStage
 from rayflow.runtime.main_memory import rare_garbage_collection
@@ -23,7 +23,7 @@ from rayflow.runtime.threads import ahead
 from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.files.locate import source_digest
 from rayflow.sources.read import Look, ignore, read
-from rayflow.storage.artifact import NUM_OTHER_SPLIT
+from rayflow.storage.artifact import NUM_OTHER_SPLIT, Artifact
 from rayflow.storage.paths import width_of
 
 _FINGERPRINTED = {
@@ -35,6 +35,8 @@ _FINGERPRINTED = {
 """What stands for a record type in a fingerprint, whatever the class is called."""
 SOURCES = "sources"
 """What the manifest calls the numbers of rows that were taken of each source of a mix."""
+NUM_UNDRAWN = "num_undrawn"
+"""What it calls the usable rows that a draw has left. The failures are those of all rows."""
 _FIRST_PROGRESS = 5_000
 MAX_FAILURES = 10_000
 """Refused rows that one shard's marker may hold; a file with very many of them in a row gets emptier shards."""
@@ -50,28 +52,60 @@ class PromptStage(WholeStage):
         shard_size: rows per shard.
         writes: `Prompt` for prompts alone, each once; `Example` for their given responses too.
         span: indices [start, stop) of the usable rows to store; None stores all.
+        has_all_splits: see `sources.read.read`.
+        snapshot: a stored copy of these rows, which is read in place of the source. Its rows have been checked.
     """
 
     source: PromptSource
     shard_size: int
     writes: type[Prompt] = Prompt
     span: tuple[int, int] | None = None
+    has_all_splits: bool = False
+    snapshot: Artifact | None = None
 
     def identity(self) -> dict[str, Any]:
         """What decides the result: the files' content, the choice of rows, and how they are read."""
+        if self.snapshot is not None:
+            return self.snapshot.manifest().identity
         span = {} if self.span is None else {"range": list(self.span)}
         return {**source_identity(self.source), "rows": _FINGERPRINTED[self.writes], **span}
 
     @property
     def is_grouped(self) -> bool:
         """Whether the whole source is read before the first row is known."""
-        return self.writes is GivenPrompt
+        return self.writes is GivenPrompt and self.snapshot is None
+
+    @property
+    def undrawn(self) -> PromptStage:
+        """All rows that it takes its own from. Checks look at the first ones, since a draw reads the whole source."""
+        return self
+
+    def num_taken(self, num_usable: int | None) -> int | None:
+        """How many rows it stores of a source with so many, or with an unknown number."""
+        if self.span is None:
+            return num_usable
+        return min(self.span[1], num_usable or self.span[1]) - self.span[0]
 
     def read(self, look: Look = ignore, taken: Counter[str] | None = None) -> Iterator[Prompt | Failure]:
         """The rows of the source, in order; one that cannot be used is a `Failure` (see `sources.read.read`)."""
+        taken = Counter() if taken is None else taken
+        if self.snapshot is not None:
+            return self._read_snapshot(self.snapshot, taken)
         if self.span is None:
-            return read(self.source, self.writes, look, taken)
-        return self._read_span(*self.span, look, Counter() if taken is None else taken)
+            return read(self.source, self.writes, look, taken, has_all_splits=self.has_all_splits)
+        return self._read_span(*self.span, look, taken)
+
+    def read_with_progress(self, console: Console, taken: Counter[str]) -> Iterator[Prompt | Failure]:
+        """`read`, which prints the number of rows read."""
+        look = _progress(console, self.name)
+        # A reader that nobody looks at is faster, but a log gives its first row only after it has read them all.
+        return self.read(look, taken) if self.is_grouped else _counted(self.read(taken=taken), look)
+
+    def _read_snapshot(self, snapshot: Artifact, taken: Counter[str]) -> Iterator[Prompt | Failure]:
+        taken.update(snapshot.manifest().extra[SOURCES])
+        for index in range(snapshot.num_shards):
+            yield from from_table(snapshot.shards.read(index), self.writes)
+            yield from snapshot.shards.marker(index).failures
 
     def _read_span(
         self, start: int, stop: int, look: Look, taken: Counter[str]
@@ -123,19 +157,15 @@ class PromptStage(WholeStage):
                     f"holds different prompts. Use --force-stage {self.name}."
                 )
 
-        shards = self._shards(size, _progress(context.console, self.name), taken, reasons)
+        shards = self._shards(size, self.read_with_progress(context.console, taken), reasons)
         first = iter([next(shards)])  # a file without prompts begins nothing; an iterator lets go of the rows
         artifact.begin(context.identity, num_shards=None, shard_size=size)
         return sum(1 for _ in ahead(write, enumerate(chain(first, shards)), width_of(artifact.folder)))
 
     def _shards(
-        self, size: int, look: Look, taken: Counter[str], reasons: Counter[str]
+        self, size: int, outcomes: Iterable[Prompt | Failure], reasons: Counter[str]
     ) -> Iterator[tuple[list[Prompt], list[Failure]]]:
         num_rows, num_failures, example = 0, 0, ""
-        # A reader that nobody looks at is faster, but a log gives its first row only after it has read them all.
-        outcomes = (
-            self.read(look=look, taken=taken) if self.is_grouped else _counted(self.read(taken=taken), look)
-        )
         for rows, failures in shards_of(outcomes, size):
             num_rows, num_failures = num_rows + len(rows), num_failures + len(failures)
             reasons.update(failure.reason for failure in failures)

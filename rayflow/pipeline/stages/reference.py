@@ -5,7 +5,7 @@ An evaluation asks a model for those of all sampled responses. Row in: token ids
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,14 +14,17 @@ import numpy as np
 from rayflow.config import ReferenceOptions
 from rayflow.config.evaluate import DivergenceOptions
 from rayflow.core.rows import ExactLogprobs, Failure, Reference, Row, Tokens
-from rayflow.core.schema import view
+from rayflow.core.schema import flat, view
 from rayflow.core.seeds import in_share
-from rayflow.errors import ConfigError, DataError, ModelError
+from rayflow.errors import ConfigError, DataError, ModelError, StageError
 from rayflow.models.resolve import load_tokenizer
 from rayflow.pipeline.checks.models import check_whole
-from rayflow.pipeline.stages.base import CheckContext, Resources, ShardStage, failure_of
+from rayflow.pipeline.stages.base import CheckContext, Resources, ShardStage, failure_of, read_rows
 from rayflow.pipeline.stages.drift import TopLogprobsStage
 from rayflow.runtime.hardware import gpu_to_itself
+from rayflow.storage.artifact import Artifact, each_shard
+
+_SHORT_TOKENS, _BIAS_TOKENS = 50, 400
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -45,6 +48,49 @@ class PairedTokens(AcceptedTokens):
     """View: the same as `AcceptedTokens` with the pairs."""
 
     pairs: tuple[np.ndarray, ...]
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Compared(Row):
+    """View: the differences, and the lengths of their responses."""
+
+    token_ids: tuple[np.ndarray, ...]
+    accepted: np.ndarray
+    sampler_differences: np.ndarray
+
+
+@dataclass(frozen=True)
+class Mismatch:
+    """The absolute differences between the sampler's and the reference's log-probability of a response, in nats.
+
+    Attributes:
+        scaled_mean: with each difference scaled to a short response, as `reference.max_difference` is.
+    """
+
+    num_compared: int = 0
+    mean: float | None = None
+    largest: float | None = None
+    scaled_mean: float | None = None
+
+
+def mismatch_of(sources: Sequence[Artifact]) -> Mismatch:
+    """`sources` are the inputs of a finished reference stage, and then the stage."""
+    count, total, largest, scaled = 0, 0.0, 0.0, 0.0
+    for index in each_shard(sources[-1:]):
+        differences = flat(sources[-1].shards.read(index, ["sampler_differences"])["sampler_differences"])[0]
+        for row in read_rows(sources, index, _Compared) if np.isfinite(differences).any() else ():
+            is_known = np.isfinite(row.sampler_differences)
+            values = np.abs(row.sampler_differences[is_known]).astype(np.float64)
+            lengths = np.array([len(row.token_ids[each]) for each in row.accepted[is_known]])
+            # Rounding errors add up as a random walk. Their bias, the KL between the two, grows with the length.
+            scales = np.maximum(
+                1.0, np.sqrt(lengths / _SHORT_TOKENS) + (lengths - _SHORT_TOKENS) / _BIAS_TOKENS
+            )
+            count, total, scaled = count + len(values), total + values.sum(), scaled + (values / scales).sum()
+            largest = max(largest, values.max(initial=0.0))
+    return (
+        Mismatch(count, float(total / count), float(largest), float(scaled / count)) if count else Mismatch()
+    )
 
 
 def places_in_pairs(row: PairedTokens) -> np.ndarray:
@@ -191,6 +237,26 @@ class ReferenceStage(ShardStage):
                 scorer.setup()
             self._scorer = scorer
         return self._scorer
+
+    def check_for_reader(self, artifacts: Mapping[str, Artifact]) -> None:
+        """Refuse to train on the sampler's log-probabilities if they are clearly not the reference model's.
+
+        Raises:
+            StageError: with the difference.
+        """
+        if not (self.sampled and self.options.source == "sampler"):
+            return
+        found = mismatch_of([artifacts[name] for name in (*self.inputs, self.name)])
+        # The mean of a few responses passes the limit by chance.
+        if found.scaled_mean and found.scaled_mean > self.options.max_difference * (
+            1 + 2 / found.num_compared**0.5
+        ):
+            raise StageError(
+                f"The sampler's log-probabilities differ from the reference model's by {found.mean:.2f} nats per "
+                "response, which is more than rounding explains. Check the engine's precision and attention. To go on "
+                "with the stored samples: --set reference.source=recompute --force-stage reference. To accept the "
+                "difference, raise reference.max_difference."
+            )
 
     def count_tokens(self, rows: Sequence[Reference]) -> int:
         """Prompt and response tokens of the last shard."""

@@ -110,7 +110,7 @@ class SearchStage(TrainStage):
                     folder, candidates, [winner(candidates), *contenders(candidates)], point[0]
                 )
                 rate, scale = point
-                if scale < 1 and (reason := self._why_not_averaged(folder, rate)):
+                if scale < 1 and (reason := self._why_not_averaged(context, rate)):
                     context.console.print(f"[yellow]No averages are tried:[/] {verbatim(reason)}.")
                     assert options.choose is not None
                     choose = options.choose.model_copy(update={"scales": ()})
@@ -128,7 +128,7 @@ class SearchStage(TrainStage):
                 context.console.print(
                     f"[yellow]The reward cannot tell the models apart.[/] {told}", soft_wrap=True
                 )
-        return sizes | self._keep(folder, candidates) | {"candidates": [asdict(each) for each in candidates]}
+        return sizes | self._keep(context, candidates) | {"candidates": [asdict(each) for each in candidates]}
 
     def _start(self, context: StageContext) -> Candidate:
         start = Candidate(learning_rate=None, scale=0.0, win_rate=0.5, drift=0.0)
@@ -212,10 +212,13 @@ class SearchStage(TrainStage):
         )
         return comparison_of(stage, artifacts, seen).shown
 
-    def _why_not_averaged(self, folder: Place, rate: float) -> str:
+    def _why_not_averaged(self, context: StageContext, rate: float) -> str:
         from rayflow.training.averaging import why_not_averaged
 
-        return why_not_averaged(self.model, _model(folder, rate, 1.0))
+        start, trained = self.model, _model(context.artifact.folder, rate, 1.0)
+        return context.runner.beside_trainers(
+            lambda log: why_not_averaged(start, trained), context.console.print
+        )
 
     def _delete_losers(
         self,
@@ -233,15 +236,16 @@ class SearchStage(TrainStage):
             if each not in kept and not is_needed:
                 delete(_model(folder, each.learning_rate, each.scale), first=(CHECKSUMS,))
 
-    def _keep(self, folder: Place, candidates: Sequence[Candidate]) -> dict[str, Any]:
+    def _keep(self, context: StageContext, candidates: Sequence[Candidate]) -> dict[str, Any]:
         """Put the winner where a run's model is, and delete the others. Returns the result of its training."""
         from rayflow.training.averaging import write_start
 
+        start, folder = self.model, context.artifact.folder
         best, target = winner(candidates), folder / "model"
         if not (target / CHECKSUMS).is_file():
             delete(target)
             if best.learning_rate is None:
-                write_start(self.model, target)
+                context.runner.beside_trainers(lambda log: write_start(start, target), context.console.print)
             else:
                 move(_model(folder, best.learning_rate, best.scale), target, last=(CHECKSUMS,))
         self._delete_losers(folder, candidates, (), None)

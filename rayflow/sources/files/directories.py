@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path, PurePath
 
 from rayflow.errors import DataError
-from rayflow.sources.files.splits import check_one_split, is_of_split
+from rayflow.sources.files.splits import check_one_split, has_split_name, is_of_split
 from rayflow.sources.files.suffixes import form_of
 from rayflow.storage.paths import Place
 
@@ -58,6 +58,9 @@ def data_in(path: Place, files: Iterable[PurePath], split: str | None) -> list[P
     own = split is not None and (path / split).is_dir()
     folder = PurePath(str(split) if own else "")
     names = [name.relative_to(folder) for name in files if name.is_relative_to(folder)]
+    data = filter(is_data, names)
+    if split and not own and not any(has_split_name(name) or is_of_split(name, split) for name in data):
+        split = None  # it selects among the rows
     saved = sorted(name for name in names if len(name.parts) == 1 and name.match("data-*.arrow"))
     if saved and (own or not split):
         return [folder / name for name in saved]

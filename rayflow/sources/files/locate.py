@@ -25,6 +25,7 @@ from rayflow.sources.files.delta import delta_version, snapshot
 from rayflow.sources.files.directories import data_in, files_of
 from rayflow.sources.files.hub import hub_data, is_on_hub
 from rayflow.sources.files.readers import doubt_of, values_of
+from rayflow.sources.files.splits import is_of_split
 from rayflow.sources.files.suffixes import FORMS, PACKED
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bundled import provided
@@ -132,6 +133,17 @@ def _missing(given: str) -> str:
     )
 
 
+def split_of_rows(source: PromptSource) -> str | None:
+    """The source's `split` where it selects within its files; None where it has selected the files."""
+    if source.split is None or is_on_hub(source.path):
+        return None
+    if as_place(source.path).expanduser().is_file():
+        return source.split
+    own = set(PurePath(source.path).parts) | set(Path(source.path).expanduser().absolute().parts)
+    names = (PurePath(*(part for part in path.parts if part not in own)) for path in data_files(source))
+    return None if any(is_of_split(name, source.split) for name in names) else source.split
+
+
 def read_rows(source: PromptSource, keeps_empty: bool = False) -> Iterator[RawRow]:
     """All rows of a source that is no mix, in order. A sheet's rows of empty cells come only with `keeps_empty`.
 
@@ -140,11 +152,7 @@ def read_rows(source: PromptSource, keeps_empty: bool = False) -> Iterator[RawRo
     """
     files = data_files(source)
     names: list[str] | None = None
-    part = source.split if as_place(source.path).expanduser().is_file() else None
-    if source.split and delta_version(source.path, source.revision):
-        raise DataError(
-            f"'{source.path}' is a Delta table, which has no splits. Name a partition's directory in path."
-        )
+    part = split_of_rows(source)
     for path, partition in zip(files, _partitions(source, files), strict=True):
         try:
             number = 0

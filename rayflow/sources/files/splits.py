@@ -56,6 +56,11 @@ def is_of_split(file: PurePath, split: str) -> bool:
     return re.search(rf"(^|[-_. ]){re.escape(split)}[-. ]", file.name) is not None or split in file.parts[:-1]
 
 
+def has_split_name(file: PurePath) -> bool:
+    """Whether a file, or a folder of it, has the usual name of any split."""
+    return any(map(_SPLIT.search, file.parts))
+
+
 def is_held_out(split: str) -> bool:
     """Whether a split is there to measure by, and not to learn from."""
     return _IS_HELD_OUT.match(split) is not None
@@ -95,6 +100,6 @@ def with_splits(path: PurePath, split: str | None, rows: Iterable[Any]) -> Itera
         if split is not None and not is_empty and not (isinstance(row, dict) and split_in(row)):
             raise DataError(
                 f"'split: {split}' selects among a directory's files, a spreadsheet's sheets, or rows with a "
-                f"'split' column, but '{path}' is a single file without splits. Remove the setting."
+                f"'split' column, but '{path}' has no splits. Remove the setting."
             )
         yield row

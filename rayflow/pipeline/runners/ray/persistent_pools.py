@@ -17,7 +17,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import Any
 
-import rayflow.pipeline.runners.ray.environment  # noqa: F401
+from rayflow.pipeline.runners.ray.environment import warn
 
 import numpy as np
 import ray
@@ -31,7 +31,7 @@ from rayflow.pipeline.runners.ray import stream
 from rayflow.pipeline.runners.ray.autoscaling import without_resource_requests
 from rayflow.pipeline.runners.ray.heartbeat import count_failed_start, forget_failed_starts, interval_for
 from rayflow.pipeline.runners.ray.resident_worker import ResidentWorker
-from rayflow.pipeline.runners.ray.restarts import Restarts, without_lost_machines
+from rayflow.pipeline.runners.ray.restarts import Restarts, TooManyRestartsError, without_lost_machines
 from rayflow.pipeline.runners.resident import persistent_pools, role_of
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage
 from rayflow.pipeline.stages.drift import TopLogprobsStage
@@ -63,7 +63,7 @@ class _Feed:
         self._step = b""
 
     async def put(self, step: bytes, items: list[tuple[int, int, int]]) -> None:
-        self._step = step
+        self._step = step or self._step  # a worker may still be starting when the pools end
         self._queue.put_nowait(items)
 
     async def take(self) -> list[tuple[int, int, int]]:
@@ -89,6 +89,19 @@ class PersistentActor:
         Restarts(logs, sys.maxsize).count(name)  # records its node
         self._number = 0
         self._has_stage: asyncio.Task[bool] | None = None
+        self._counted = ""
+        self._failure: tuple[str, Exception] | None = None
+        asyncio.run(self._load_early())
+
+    async def _load_early(self) -> None:
+        """All workers load at once. One that waited for its first shard would delay a later stage or step."""
+        step: _Step = ray.cloudpickle.loads(await self._feed.step.remote())
+        if self._place in step.workers and role_of(step.workers[self._place].stage):
+            try:
+                await self._load(step)
+            except Exception as error:  # raised here, it would only make Ray Data start another actor
+                self._failure = step.channel, error
+            await self._worker.end()
 
     async def __call__(self, batch: stream.Batch) -> stream.Batch:
         """Commit the shards of `batch` in this pool's stage."""
@@ -106,16 +119,10 @@ class PersistentActor:
         step: _Step = ray.cloudpickle.loads(await self._feed.step.remote())
         if self._place not in step.workers:
             return False
-        worker, options, pool = step.workers[self._place], step.options, self._pool
-        name = worker.stage.name
-        await asyncio.to_thread(Restarts(options.logs, options.max_restarts).count, name, step.channel)
-        await self._worker.end()
-        alone = stream.is_one_cpu_worker([pool]) and len(step.workers) == 1
+        options, pool, name = step.options, self._pool, step.workers[self._place].stage.name
         try:
-            await self._worker.begin(
-                [worker], options.logs, alone, step.channel, interval_for(pool.most_workers)
-            )
-        except stream.REFUSALS:
+            await self._load(step)
+        except (*stream.REFUSALS, TooManyRestartsError):
             raise
         except Exception as error:
             if count_failed_start(step.channel, name) > stream.failed_starts_allowed(
@@ -125,6 +132,17 @@ class PersistentActor:
             self._restart(error)
         forget_failed_starts(step.channel, name)
         return True
+
+    async def _load(self, step: _Step) -> None:
+        if self._failure and self._failure[0] == step.channel:
+            raise self._failure[1]
+        worker, options, pool = step.workers[self._place], step.options, self._pool
+        if self._counted != step.channel:
+            self._counted, restarts = step.channel, Restarts(options.logs, options.max_restarts)
+            await asyncio.to_thread(restarts.count, worker.stage.name, step.channel)
+        await self._worker.end()
+        alone = stream.is_one_cpu_worker([pool]) and len(step.workers) == 1
+        await self._worker.begin([worker], options.logs, alone, step.channel, interval_for(pool.most_workers))
 
     def _restart(self, error: Exception) -> None:
         """Ray starts the actor again, with a new engine."""
@@ -155,7 +173,7 @@ class PersistentPools:
         self._feed: Any = None
         self._name, self._number = "", 0
         self._running = ExitStack()
-        self.owns_ray = False
+        self.owns_ray = self._has_warned = False
 
     @property
     def num_gpus(self) -> float:
@@ -182,9 +200,7 @@ class PersistentPools:
             return workers  # only sampling is worth the start of all engines
         if placed:
             own = list(placed.values())
-            stream.until_committed(
-                own, shards, lambda left: self._run(placed, bundles(own[0], left), options, check)
-            )
+            stream.until_committed(own, shards, lambda left: self._run(placed, left, options, check))
         return workers[len(placed) :]
 
     def _place_of(self, stage: ShardStage) -> int | None:
@@ -203,15 +219,23 @@ class PersistentPools:
     def _run(
         self,
         workers: dict[int, ShardWorker],
-        pending: Sequence[range],
+        shards: Sequence[int],
         options: stream.StreamOptions,
         check: Callable[[], None],
     ) -> None:
-        if not pending:
-            return
+        step, own = _Step(workers, options, secrets.token_hex(8)), list(workers.values())
+        if not (pending := bundles(own[0], shards)):
+            return None
+        if not self._has_room_for_reward():
+            self.release()
+            if not self._has_warned:
+                warn(
+                    "The cluster has no room for all engines and a reward worker. Until it has, they take turns."
+                )
+            self._has_warned = True
+            return stream.run_stream(own, shards, options, check)
         if self._results is None:
             self._start()
-        step, own = _Step(workers, options, secrets.token_hex(8)), list(workers.values())
         self._number += 1
         items = [(self._number, each.start, each.stop) for each in pending]
         try:
@@ -259,19 +283,18 @@ class PersistentPools:
             self.release()
 
     def _has_room(self, pools: Sequence[PoolOptions]) -> bool:
-        needed, have = Counter[str](), ray.cluster_resources()
-        for bundle in _bundles([*self._pools, *pools]):
-            needed.update(bundle)  # type: ignore[arg-type]
-        if any(amount > have.get(name, 0) + 1e-6 for name, amount in needed.items()):
-            return False
-        if not _bundles(pools):
+        return _fits(_bundles([*self._pools, *pools])) and _can_be_placed(_bundles(pools))
+
+    def _has_room_for_reward(self) -> bool:
+        """Ray Data starts the engines first, and frees their resources only when their input ends. Here it never does."""
+        if not (reward := _bundles(self._pools[_REWARD:])[:1]):
             return True
-        # The sums do not show other jobs, or how the free resources are spread over the nodes.
-        group = placement_group(_bundles(pools))
-        try:
-            return bool(group.wait(_ROOM_SECONDS))
-        finally:
-            remove_placement_group(group)
+        shared = (
+            {name: each[name] for name in reward[0] if name in each}
+            for each in _bundles(self._pools[:_REWARD])
+        )
+        needed = [*filter(None, shared), *reward]
+        return _fits(needed) and (self._results is not None or _can_be_placed(needed))
 
     def release(self) -> None:
         """End the idle pools, and give their resources back to Ray."""
@@ -301,6 +324,25 @@ class PersistentPools:
             if self.owns_ray:
                 self.owns_ray = False
                 ray.shutdown()
+
+
+def _fits(wanted: Sequence[dict[str, float]]) -> bool:
+    """Whether the cluster's resources add up to these."""
+    needed, have = Counter[str](), ray.cluster_resources()
+    for bundle in wanted:
+        needed.update(bundle)  # type: ignore[arg-type]
+    return all(amount <= have.get(name, 0) + 1e-6 for name, amount in needed.items())
+
+
+def _can_be_placed(wanted: list[dict[str, float]]) -> bool:
+    """The sums do not show other jobs, or how the free resources are spread over the nodes."""
+    if not wanted:
+        return True
+    group = placement_group(wanted)
+    try:
+        return bool(group.wait(_ROOM_SECONDS))
+    finally:
+        remove_placement_group(group)
 
 
 def _bundle(pool: PoolOptions) -> dict[str, float]:

@@ -10,11 +10,12 @@ import socket
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from rayflow.pipeline.runners.ray.environment import warn
 
 import ray
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayflow.config import ComputeOptions, PoolOptions
 from rayflow.config.run import WorkerRange
@@ -22,7 +23,7 @@ from rayflow.errors import StageError
 from rayflow.pipeline.placement import OTHER_MACHINES, check_groups, machine, models_on_cpus, shortages
 from rayflow.pipeline.progress.workers import HEARTBEATS
 from rayflow.pipeline.run_dir import run_name
-from rayflow.pipeline.runners.base import Log, Metrics, OnStep
+from rayflow.pipeline.runners.base import Log, Metrics, OnStep, Result
 from rayflow.pipeline.runners.executors import (
     RAY_DATA,
     RAY_TRAIN,
@@ -239,14 +240,26 @@ class RayRunner:
             record_executor(self._logs, RAY_TRAIN)
             return train_with_ray(job, compute, "checkpoints", job.output_dir, on_metrics).metrics_history
 
-    def beside_trainers(self, work: Callable[[Log], None], log: Log) -> None:
-        """As a task with a training worker's CPUs, which keeps that node from being released and started again."""
+    def beside_trainers(self, work: Callable[[Log], Result], log: Log) -> Result:
+        """As a task that reserves nothing on a running node, because waiting engines may hold all its resources."""
         pool = self._compute.train
-        if not (self._compute.evaluate_on_trainers and pool.resources) or self._residents is not None:
+        asked = {"CPU": pool.num_cpus, "GPU": pool.num_gpus, **pool.resources}
+        nodes = [
+            node["NodeID"]
+            for node in ray.nodes()
+            if node["Alive"] and all(node["Resources"].get(name, 0) >= each for name, each in asked.items())
+        ]
+        if ray.get_runtime_context().get_node_id() in nodes:
             return work(log)
-        task = ray.remote(num_cpus=pool.num_cpus, resources=dict(pool.resources), max_calls=1)(run_whole)
+        place: dict[str, Any] = {"num_cpus": pool.num_cpus, "resources": dict(pool.resources)}
+        if nodes:  # otherwise the autoscaler starts one
+            place = {
+                "num_cpus": 0,
+                "scheduling_strategy": NodeAffinitySchedulingStrategy(nodes[0], soft=True),
+            }
+        task = ray.remote(max_calls=1, **place)(run_whole)
         try:
-            ray.get(task.remote(work, self._logs, os.getcwd()))
+            return ray.get(task.remote(work, self._logs, os.getcwd()))
         except ray.exceptions.RayTaskError as error:
             raise error.cause from None
         except ray.exceptions.RayError as error:

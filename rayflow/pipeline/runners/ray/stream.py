@@ -35,6 +35,7 @@ from rayflow.config import PoolOptions
 from rayflow.config.run import WorkerRange
 from rayflow.core.formatting import count
 from rayflow.errors import EngineDeadError, RayflowError, StageError
+from rayflow.pipeline.runners.base import Log, Result
 from rayflow.pipeline.runners.bundles import bundles, count_own, fair_share, run_bundle
 from rayflow.pipeline.runners.ray.autoscaling import without_resource_requests
 from rayflow.pipeline.runners.ray.heartbeat import (
@@ -65,6 +66,7 @@ from rayflow.storage.notices import publish_notices
 from rayflow.storage.paths import Place
 
 Batch = dict[str, np.ndarray]
+_MAX_THREADS = 16
 
 
 REFUSALS = (errors.ConfigError, errors.DataError, errors.ModelError, errors.MissingPackageError)
@@ -156,7 +158,7 @@ def run_task(batch: Batch, worker: ShardWorker, folder: str) -> Batch:
     return batch
 
 
-def run_whole(work: Callable[[Callable[[str], None]], None], logs: Place, folder: str) -> None:
+def run_whole(work: Callable[[Log], Result], logs: Place, folder: str) -> Result:
     """A task without shards or GPUs, whose progress goes to the driver as notices."""
     hide_broken_packages()
     work_in(folder)
@@ -164,7 +166,11 @@ def run_whole(work: Callable[[Callable[[str], None]], None], logs: Place, folder
     redact_streams()
     hide_gpus()
     publish_notices(logs)
-    work(notify)
+    import torch
+
+    # Ray gives a task one thread. The node's other workers wait for this one.
+    torch.set_num_threads(min(_MAX_THREADS, os.cpu_count() or 1))
+    return work(notify)
 
 
 def _bundles_of(batch: Batch) -> list[range]:

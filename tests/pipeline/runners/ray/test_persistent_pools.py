@@ -8,6 +8,7 @@ from collections import Counter
 import pyarrow.parquet as pq
 import pytest
 
+from rayflow.pipeline.rounds.history import read_history
 from rayflow.pipeline.runners.executors import read_executors
 from tests.readme import ROOT
 
@@ -64,3 +65,8 @@ def test_engines_that_share_their_devices_with_the_trainers_start_once_a_round(j
     assert {(event, model) for event, model, _ in seen} == {
         ("start", model) for model in ("start", "round-1", "round-2")
     }
+
+
+def test_rounds_go_on_without_a_node_and_are_scaled_back_on_a_trainers(jobs):
+    history = read_history(jobs / "runs/short")
+    assert len(history.results) == 2 and history.results[1].scale < 1

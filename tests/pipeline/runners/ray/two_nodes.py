@@ -74,6 +74,8 @@ def main(directory, model):
 
     from ray.cluster_utils import Cluster
 
+    from rayflow.training import averaging
+
     cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 2, "include_dashboard": False})
     for _ in range(2):
         cluster.add_node(num_cpus=1, resources={"device": 1})
@@ -84,6 +86,9 @@ def main(directory, model):
         "shard_size": 2,
         "sample": on_device | {"num_workers": 2, "in_flight": 1},
     }
+    averaging.committed_folder = (
+        None  # the driver must write no average, and the nodes import their own module
+    )
     try:
         separate = settings_of(directory, model, "separate", 3, dies_at="round-2")
         separate["evaluate"] |= {
@@ -93,6 +98,15 @@ def main(directory, model):
         rayflow.run(separate | {"compute": compute | {"train": {"num_workers": 1}}})
         shared = settings_of(directory, model, "shared", 2)
         rayflow.run(shared | {"compute": compute | {"train": on_device | {"num_workers": 1}}})
+        # A third node is missing, and the engines take the devices of the others. The model drifts too far.
+        short = settings_of(directory, model, "short", 2)
+        short["train"] |= {"learning_rate": 3e-3}
+        short["evaluate"] |= {"drift": {"max_tokens": 8}, "limits": {"max_drift": 0.002}}
+        nodes = [{"name": "gpu", "count": 3, **on_device}]
+        one = on_device | {"num_workers": 1}
+        rayflow.run(
+            short | {"compute": compute | {"score": one, "train": one, "nodes": nodes, "stall_minutes": 3}}
+        )
     finally:
         cluster.shutdown()
 
