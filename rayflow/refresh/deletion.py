@@ -98,7 +98,7 @@ def find_rows(folder: RefreshFolder, wanted: RowFilter) -> Matches:
 
     for _, row in table.stored_rows([*_PROMPT_COLUMNS, "responses", "thoughts"]):
         take(_prompt(row), [*row["responses"], *(row["thoughts"] or ())])
-    versions, trained = [table.head], []
+    versions, trained = [table.head], list[int]()
     for path, day in _prompt_files(folder):
         if sum(map(take, read_back(path))):
             versions.append(folder.day_record(day).get("first_version", 0))

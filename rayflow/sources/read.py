@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from itertools import chain, islice, pairwise
+from itertools import chain, islice
 from typing import Any
 
 from rayflow.core.ids import labelled_id, prompt_id
@@ -106,10 +106,12 @@ def has_ratings(source: PromptSource) -> bool:
 
 
 def has_unread_ratings(source: PromptSource, column: str) -> bool:
-    """Whether a column with a rating's name has several values, in a dataset without `reward_column: false`."""
+    """Whether a column of ratings may mark a failure: it has several values, or only one that is false or 0."""
     for part in (each for each in datasets_of(source) if each.reward_column is not False):
         cells = (row.values.get(column) for row in islice(read_rows(part), part.limit))
-        if any(one != other for one, other in pairwise(each for each in cells if not is_empty(each))):
+        ratings = (each for each in cells if not is_empty(each))
+        first = next(ratings, True)
+        if str(first).lower() in ("false", "0", "0.0", "-1") or any(each != first for each in ratings):
             return True
     return False
 

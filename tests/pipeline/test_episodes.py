@@ -178,10 +178,10 @@ def test_what_cannot_be_known_is_asked_for(changes, said, tiny_model, tmp_path):
         )
 
 
-def test_other_sources_warn_of_a_reward_that_they_ignore(tiny_model, tmp_path, capsys):
+def test_other_sources_refuse_a_reward_that_they_would_ignore(tiny_model, tmp_path):
     rows = [{"messages": [ASK, {"role": "assistant", "content": "red"}], "reward": 0}]
-    rayflow.run(given(tmp_path, tiny_model, rows, source="targets", select=None), dry_run=True)
-    assert "set source: given" in capsys.readouterr().out
+    with pytest.raises(ConfigError, match="set source: given"):
+        rayflow.run(given(tmp_path, tiny_model, rows, source="targets", select=None), dry_run=True)
 
 
 def test_nights_add_each_days_episodes_and_train_on_their_turns(tiny_model, tmp_path):

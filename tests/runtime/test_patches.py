@@ -66,5 +66,5 @@ def test_a_cluster_whose_ray_does_not_fit_is_refused():
     for version in ("2.60.0", "2.61.1", "3.0.0.dev0", ""):
         check_ray_version(version, "http://head:8265")
     for version in ("2.55.1", "2.62.0"):
-        with pytest.raises(JobError, match=rf"runs Ray {version}, and rayflow needs 2\.60 to 2\.63"):
+        with pytest.raises(JobError, match=rf"runs Ray {version}, and rayflow needs 2\.60 to 2\.61"):
             check_ray_version(version, "http://head:8265")

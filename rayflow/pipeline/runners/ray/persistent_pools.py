@@ -286,7 +286,7 @@ class PersistentPools:
         return _fits(_bundles([*self._pools, *pools])) and _can_be_placed(_bundles(pools))
 
     def _has_room_for_reward(self) -> bool:
-        """Ray Data starts the engines first, and frees their resources only when their input ends. Here it never does."""
+        """Ray Data starts the engines first, and frees their resources only at the end of their input."""
         if not (reward := _bundles(self._pools[_REWARD:])[:1]):
             return True
         shared = (

@@ -102,7 +102,7 @@ def main(directory, model):
         short = settings_of(directory, model, "short", 2)
         short["train"] |= {"learning_rate": 3e-3}
         short["evaluate"] |= {"drift": {"max_tokens": 8}, "limits": {"max_drift": 0.002}}
-        nodes = [{"name": "gpu", "count": 3, **on_device}]
+        nodes = [{"name": "gpu", "count": 3, **on_device}, {"name": "head", "count": 1, "num_cpus": 2}]
         one = on_device | {"num_workers": 1}
         rayflow.run(
             short | {"compute": compute | {"score": one, "train": one, "nodes": nodes, "stall_minutes": 3}}
