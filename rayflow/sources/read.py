@@ -30,6 +30,7 @@ from rayflow.sources.base import (
     RowError,
 )
 from rayflow.sources.columns.names import is_empty
+from rayflow.sources.columns.winners import is_good
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
 from rayflow.sources.files.locate import read_rows, task_name
@@ -106,12 +107,12 @@ def has_ratings(source: PromptSource) -> bool:
 
 
 def has_unread_ratings(source: PromptSource, column: str) -> bool:
-    """Whether a column of ratings may mark a failure: it has several values, or only one that is false or 0."""
+    """Whether a column of ratings may mark a failure: it has several values, or only one that means bad."""
     for part in (each for each in datasets_of(source) if each.reward_column is not False):
         cells = (row.values.get(column) for row in islice(read_rows(part), part.limit))
         ratings = (each for each in cells if not is_empty(each))
         first = next(ratings, True)
-        if str(first).lower() in ("false", "0", "0.0", "-1") or any(each != first for each in ratings):
+        if is_good(first) is False or any(each != first for each in ratings):
             return True
     return False
 

@@ -92,6 +92,35 @@ class Looked:
     returns_all_rows: bool = False
     max_model_len: int | None = None
 
+    def check(self) -> None:
+        """Refuse rows that would reach the model or the reward otherwise than anyone means.
+
+        Raises:
+            ConfigError: with the setting that says what is meant.
+        """
+        source, seen = self.source, self.survey
+        tasks = Counter(task_name(part) for part in source.mix if not (part.task or part.mix))
+        for name, number in tasks.items():
+            if number > 1 and self.rewarded and SOURCE_COLUMN in self.rewarded and not source.task:
+                raise ConfigError(
+                    f"{source.name}: {number} sources of the mix have the name '{name}', so the reward cannot "
+                    "distinguish them. Set 'task' next to each path."
+                )
+        if any(part.chat is not None for part in datasets_of(source)) or not chat_template(self.model):
+            return
+        if 2 * seen.num_rendered > seen.num_usable:
+            raise ConfigError(
+                f"{source.name}: a chat template seems to have rendered the user message of "
+                f"{count(seen.num_rendered, 'prompt')}, which would get a second template. Export the messages. Or "
+                "set chat next to path: false if the text has the model's own special tokens, true if it is a message."
+            )
+        if seen.num_templated < seen.num_texts < seen.num_usable:
+            raise ConfigError(
+                f"{source.name}: {count(seen.num_texts, 'prompt')} of {seen.num_usable:,} are plain text, and the "
+                "others are chats. Set chat next to path: true applies the model's chat template to all prompts, and "
+                "false leaves the plain ones without it."
+            )
+
     def warnings(self) -> list[str]:
         """What may have been meant otherwise, beginning with the source's name."""
         told = [*([] if self.returns_all_rows else self.survey.warnings(self.rewarded)), *self.doubts]
@@ -101,14 +130,6 @@ class Looked:
                 "These prompts were stored without their columns, so the reward gets none. Read them "
                 f"again with --force-stage {self.stale}, or give the job a new name."
             )
-        tasks = Counter(task_name(part) for part in self.source.mix if not (part.task or part.mix))
-        if self.rewarded and SOURCE_COLUMN in self.rewarded and not self.source.task:
-            told += [
-                f"{number} sources of the mix have the name '{name}', so the reward cannot distinguish them. "
-                "Set 'task' next to each path."
-                for name, number in tasks.items()
-                if number > 1
-            ]
         seen = self.survey
         is_text = seen.num_texts > seen.num_templated and seen.num_texts == seen.num_usable
         if is_text and self.source.chat is None and chat_template(self.model):
@@ -165,6 +186,7 @@ def look_at(plan: Plan) -> list[Looked]:
             looked = replace(looked, doubts=tuple(short_responses(plan.config, seen.first)))
         elif isinstance(stage, PromptStage):
             looked = replace(looked, doubts=tuple(long_prompts(plan, stage)))
+        looked.check()
         found.append(looked)
     return found
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from rayflow.config import RunConfig
 from rayflow.core.formatting import count
 from rayflow.core.options import build
-from rayflow.errors import RewardError
+from rayflow.errors import ConfigError, RewardError
 from rayflow.evaluation.constant import gold_verifier
 from rayflow.sources.columns.names import standard
 from rayflow.sources.prompt_template import IN_TEMPLATE, template_fields
@@ -18,7 +18,11 @@ _IN_PROMPT = ("prompt", "input", "system", "history", IN_TEMPLATE)
 
 
 def gold_warnings(config: RunConfig, seen: Survey) -> Iterator[str]:
-    """By the first training rows."""
+    """By the first training rows.
+
+    Raises:
+        ConfigError: the prompt has the answer, so every score would be too high.
+    """
     source = config.prompts.train
     reward = build("reward", config.reward) if config.reward else None
     verifiers = [gold_verifier(reward, row) for row in seen.first]
@@ -29,9 +33,9 @@ def gold_warnings(config: RunConfig, seen: Survey) -> Iterator[str]:
     ]
     for name in sorted(filter(None, named)):
         if standard(name) in map(standard, in_prompt):
-            yield (
+            raise ConfigError(
                 f"The column '{name}' holds the right answers, and is also a part of the prompt. Set a prompt_template "
-                f"without it, and target_column: {name}."
+                f"without it, and target_column: {name}. If the prompt is meant to show them, copy the column."
             )
     failing = []
     for row, verifier in zip(seen.first, verifiers, strict=True):

@@ -116,7 +116,9 @@ def next_round(config: RunConfig, history: History) -> Round:
     too_high = [each.learning_rate for each in results.values() if each.harm or each.scale < 1]
     # Under `stay_close`, the drift stands still also while a model that has learned is changing.
     may_rise = history.is_auto and not (config.train.stay_close and _has_learned(history))
-    if rate > last.learning_rate and (not may_rise or rate >= min(too_high, default=math.inf)):
+    # Drift is measured on ordinary prompts, and stays small while a narrow task breaks.
+    has_fallen = (history.gain_of(trained[-1]) or 0.0) < 0
+    if rate > last.learning_rate and (has_fallen or not may_rise or rate >= min(too_high, default=math.inf)):
         rate = last.learning_rate
     if history.is_auto:
         return replace(round_, learning_rate=rate, stay_close=tuning.stay_close)

@@ -176,3 +176,10 @@ def test_a_reward_that_only_creeps_up_ends_the_job():
     assert why_stop(AUTO, history_of(*results[:4]), "", "") is None
     assert why_stop(AUTO, history_of(*results), "", "").reason == "no_gain"
     assert why_stop(AUTO, history_of(*results), "more prompts", "") is None
+
+
+def test_the_rate_does_not_rise_after_a_round_below_the_start():
+    idle = moved(0.001, failed=["no_gain"], scores=Scores(rewards={"": 0.3}))
+    for start, rate in ((0.3, 2e-5), (0.4, 1e-5)):
+        history = replace(history_of(idle), start=Scores(rewards={"": start}))
+        assert next_round(AUTO, history).learning_rate == rate
