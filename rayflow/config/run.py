@@ -109,7 +109,7 @@ class ReferenceOptions(Options):
             difference between the engine and the reference model.
         max_difference: how far the two sources may differ, as the mean absolute difference of a response's summed
             log-probability, in nats. It grows for responses beyond 50 tokens, as rounding errors do. With `source:
-            sampler`, a clearly larger difference stops the run before it trains. Otherwise the report warns.
+            sampler`, the reference model computes all of them if it is clearly larger. The report warns of it.
         precision: the dtype of the forward pass. If unset, float32 for a model that was trained in it, else bfloat16.
             The log-softmax is always float32. Use "4bit" with QLoRA (`train.adapter.base: 4bit`).
         batch_tokens: padded tokens per forward pass.

@@ -38,6 +38,7 @@ from rayflow.pipeline.runners.base import OnStep, Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, Step, WholeStage
 from rayflow.pipeline.stages.prompts import NUM_UNDRAWN
+from rayflow.pipeline.stages.reference import RECOMPUTED, ReferenceStage, is_recomputed
 from rayflow.pipeline.stages.score import guard_advice
 from rayflow.pipeline.user_code.changes import CodeCheck, check_code, edits_since
 from rayflow.pipeline.verdict.decision import FILE as VERDICT
@@ -212,10 +213,30 @@ class Pipeline:
             if any(stage.pool for stage in todo):
                 self._check_budget()
                 self._start_runner(wanted)
+            if any("reference" in stage.inputs for stage in todo):
+                self._correct_reference()
             if todo and isinstance(todo[0], ShardStage):
                 self._run_streams([todo, *self._guests(todo, steps[place + 1 :])])
             elif todo:
                 self._run_whole(todo[0])
+
+    def _correct_reference(self) -> None:
+        """Nothing is trained on the log-probabilities of a sampler that computes another function than the trainer."""
+        plan = self._plan
+        stage, artifact = plan.stages["reference"], plan.artifacts["reference"]
+        if not isinstance(stage, ReferenceStage) or is_recomputed(artifact):
+            return
+        # Only round 1 compares the two.
+        if not (is_recomputed(plan.of_all_rounds("reference")[0]) or stage.has_wrong_values(plan.artifacts)):
+            return
+        told = "The sampler's log-probabilities are not the reference model's, so that model has computed them again."
+        options = stage.options.model_copy(update={"source": "recompute"})
+        artifact.set_aside()
+        self._run_streams(
+            [[replace(stage, options=options, is_checked=False, pool=plan.config.compute.reference_pool)]]
+        )
+        (artifact.folder / RECOMPUTED).write_text(f"{told}\n")
+        self._console.print(f"[yellow]{told}[/]", soft_wrap=True)
 
     def _check_inputs(self, todo: Sequence[Stage]) -> None:
         """Refuse to go on from a stage that is not finished, where only some stages are run, or that came to nothing.

@@ -299,8 +299,6 @@ def check_before(plan: Plan, stage: Stage) -> None:
     for earlier in itertools.takewhile(lambda other: other.name != stage.name, plan.stages.values()):
         if isinstance(earlier, ShardStage):
             earlier.check_all(plan.artifacts[earlier.name])
-            if earlier.name in stage.inputs:
-                earlier.check_for_reader(plan.artifacts)
 
 
 def stages_of_parts(plan: Plan, only: str | None = None, until: str | None = None) -> list[str] | None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from rich.console import Console
 
 from rayflow.core.formatting import count
-from rayflow.core.verdict_rules import Outcome
+from rayflow.core.verdict_rules import Outcome, Rule
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.rated_models import raters_objection
@@ -96,8 +96,10 @@ def refuse_unearned_run(folder: Place) -> None:
     """The same for a command that can use the starting model of a job of rounds."""
     if (history := read_history(folder)) is not None and history.chosen is None:
         raise ArtifactError(f"No round of {folder} has finished, so it has no result yet. Run the job again.")
-    is_single_run = history is None and _result_of(folder) is None
-    models = sorted(folder.glob("*-train/model")) if is_single_run else []
+    verdict = Decision.read(folder)
+    is_start = verdict is not None and Rule.UNTRAINED in verdict.reasons  # its model is a copy of the start
+    is_single_run = history is None and history_of_round(folder) is None
+    models = sorted(folder.glob("*-train/model")) if is_single_run and not is_start else []
     if models and (objection := objection_to(folder)):
         raise ArtifactError(f"{objection} To use it anyway, name its directory: {models[-1]}")
 

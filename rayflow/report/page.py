@@ -275,7 +275,7 @@ def summary_of(data: JobReport, notes: Sequence[str], content: Mapping[str, Any]
                 for timing in data.timings
             ],
             **({"estimates": {k: asdict(v) for k, v in data.estimates.items()}} if data.estimates else {}),
-            "total_seconds": data.total_seconds,
+            "total_seconds": sum(each.seconds for each in (*data.timings, data.progress) if each),
             **({"spend": data.spend.numbers()} if data.spend else {}),
             **({"running": data.progress.running} if data.progress else {}),
             "versions": dict(data.versions),

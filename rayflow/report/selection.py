@@ -18,7 +18,7 @@ from rayflow.core.schema import flat, place_in_list, view
 from rayflow.pairing.right_wrong import RightWrong
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_table
-from rayflow.pipeline.stages.reference import Mismatch, mismatch_of
+from rayflow.pipeline.stages.reference import Mismatch, is_recomputed, mismatch_of
 from rayflow.report import outcomes
 from rayflow.report.charts import Figure, Layer, Values, any_below_zero, mean_of, overlaid, size_of
 from rayflow.report.distributions import Bins, distributions
@@ -203,7 +203,7 @@ def reference_of(plan: Plan) -> ReferenceSection:
         if options.source == "sampler" and not found.num_compared and is_of_first:
             found = mismatch_of(first)  # a job checks in round 1
     return ReferenceSection(
-        source=options.source,
+        source="recompute" if is_recomputed(plan.artifacts[stage.name]) else options.source,
         num_compared=found.num_compared,
         mean_difference=found.mean,
         max_difference=found.largest,

@@ -148,8 +148,9 @@ def _system_error(error: Exception, partial: Path) -> OSError | None:
     if number := re.search(r"\(os error (\d+)\)", str(error)):  # safetensors and tokenizers
         return OSError(int(number[1]), os.strerror(int(number[1])))
     try:  # torch.save does not pass it on, so the write is tried again
-        largest = max(_files(partial), key=os.path.getsize, default=partial / "probe")
-        with largest.open("ab") as file:
+        size = max(map(os.path.getsize, _files(partial)), default=0)
+        with (partial / "probe").open("wb") as file:  # a file of its own: the others may be hard links
+            file.seek(size)
             file.write(os.urandom(_ROOM))
     except OSError as refusal:
         return refusal

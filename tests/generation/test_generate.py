@@ -150,12 +150,13 @@ def test_a_run_gives_its_template_system_message_and_reward(tiny_model, capsys):
     trained_on = ASKED[0]
     assert "Apply it" not in capsys.readouterr().out  # its verdict is not "better"
     assert "Be brief." in trained_on and "Be brief." in (run.model / "README.md").read_text()
-    for source in (run, run.model):
-        assert generated(["n0"], source=source, settings={})[0]["response"] == trained_on
+    with pytest.raises(ArtifactError, match="name its directory"):
+        generated(["n0"], source=run, settings={})
+    assert generated(["n0"], source=run.model, settings={})[0]["response"] == trained_on
     several = {"sample.num_candidates": 3, "sample.temperature": 1}
-    (row,) = generated(["n0"], source=run, settings=several)
+    (row,) = generated(["n0"], source=run.model, settings=several)
     assert [row[f"response{each}"] for each in ("", "_2", "_3")] == [trained_on, f"{trained_on}!", trained_on]
-    (row,) = generated(["n0"], "out.parquet", run, several | {"best": True})
+    (row,) = generated(["n0"], "out.parquet", run.model, several | {"best": True})
     assert (row["response"], row["response_reward"]) == (f"{trained_on}!", len(trained_on) + 1)
 
 

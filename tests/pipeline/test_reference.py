@@ -15,12 +15,11 @@ from rich.console import Console
 
 import rayflow
 from rayflow import job
-from rayflow.config import RunConfig
+from rayflow.config import RunConfig, load_config
 from rayflow.core.options import build
 from rayflow.core.rows import Endings
 from rayflow.core.schema import view
 from rayflow.engines.transformers import TransformersEngine
-from rayflow.errors import StageError
 from rayflow.models.loading import load_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
@@ -110,14 +109,18 @@ def test_rounding_errors_of_long_responses_raise_no_alarm(settings):
     assert not any("differ from the reference" in note for note in summary["notes"])
 
 
+@pytest.mark.long
 def test_nothing_is_trained_on_a_samplers_wrong_log_probabilities(settings):
-    with pytest.raises(StageError, match="more than rounding explains"):
-        rayflow.run(
-            noisy(settings, 1.0, 8),
-            {"reference.source": "sampler", "reference.check_fraction": 1},
-            quiet=True,
+    changes = {"reference.source": "sampler", "reference.check_fraction": 0.5, "rounds.num": 2}
+    rayflow.run(noisy(settings, 1.0, 8), changes | {"rounds.on_harm": "continue"}, quiet=True)
+    for number in (1, 2):
+        plan = build_run_plan(
+            load_config(Path(settings["runs_dir"], settings["name"], f"round-{number}") / "config.yaml")
         )
-    assert not list(Path(settings["runs_dir"]).glob("*/*-train/model"))
+        for reference, sampler, difference in of_accepted(plan):
+            assert np.abs(difference).max() > 0.1
+            np.testing.assert_allclose(reference, sampler + difference, atol=1e-3)
+        assert read_json(plan.config.root / "summary.json")["reference"]["source"] == "recompute"
 
 
 def test_the_samplers_values_cost_no_pass_of_the_reference(settings, monkeypatch):

@@ -179,7 +179,7 @@ def test_a_fixed_number_sets_prompts_aside_although_it_counted_on_all_of_them(jo
     trained = [prompts_of(result, number) for number in range(1, 6)]
     validated = prompts_of(result, 1, "valid-prompts")
     assert sorted({*sum(trained, []), *validated}) == list(range(20)) and len(validated) == 4
-    assert trained[4] == trained[0] and not set(validated) & set(sum(trained, []))
+    assert len(set(sum(trained[:4], []))) == 16 and not set(validated) & set(sum(trained, []))
 
 
 @pytest.mark.parametrize("rounds", [{}, {"num": "auto", "patience": 1}, {"num": 2}])

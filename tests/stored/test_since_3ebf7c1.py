@@ -64,7 +64,7 @@ def test_a_killed_adapter_run_resumes_from_its_checkpoint(user):
 def test_a_stored_adapter_is_merged(user):
     from safetensors.torch import load_file
 
-    user.calls("merge", "runs/adapter", "merged", "--dtype", "float32")
+    user.calls("merge", str(*Path("runs/adapter").glob("*-train/model")), "merged", "--dtype", "float32")
     merged, base = (load_file(f"{folder}/model.safetensors") for folder in ("merged", "model"))
     changed = {name for name in base if not merged[name].equal(base[name])}
     assert changed and all(name.endswith("proj.weight") for name in changed)

@@ -45,7 +45,6 @@ def trained(folder, model, **more):
     prompts.write_text("".join(json.dumps({"prompt": f"Key {i} is {PASTED}."}) + "\n" for i in range(4)))
     settings = small_settings(folder, prompts, model)
     settings["train"] |= more
-    settings["evaluate"]["limits"] = {"max_fault_rise": None}  # a model that breaks a limit is not published
     return rayflow.run(settings, quiet=True)
 
 
@@ -70,9 +69,11 @@ def downloaded(repo, folder):
 def test_a_model_goes_up_in_one_private_commit_and_loads(hub, run, tmp_path):
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
+    with pytest.raises(RayflowError, match="not clearly better"):
+        command("publish", run.folder)
     (run.model / "notes.txt").write_text("not for others")
     assert f"{hub.url}/me/small" in command(
-        "publish", run.folder, "--license", "mit", "--base-model", "org/base"
+        "publish", run.model, "--license", "mit", "--base-model", "org/base"
     )
     repo = hub.repos["models/me/small"]
     header, text = card_of(repo)
@@ -87,9 +88,9 @@ def test_a_model_goes_up_in_one_private_commit_and_loads(hub, run, tmp_path):
 def test_an_adapter_names_its_base_and_replaces_earlier_weights(hub, tiny_model, tmp_path):
     run = trained(tmp_path, tiny_model, adapter={"rank": 4})
     with pytest.raises(ConfigError, match="--base-model ORG/NAME"):
-        command("publish", run.folder)
+        command("publish", run.model)
     repo = hub.repos["models/org/mine"] = Repo(True, {"model.safetensors": b"old", "LICENSE": b"theirs"})
-    command("publish", run.folder, "org/mine", "--base-model", "org/base@v1", "--license", "mit")
+    command("publish", run.model, "org/mine", "--base-model", "org/base@v1", "--license", "mit")
     settings = json.loads((downloaded(repo, tmp_path) / "adapter_config.json").read_text())
     assert (settings["base_model_name_or_path"], settings["revision"]) == ("org/base", "v1")
     assert "model.safetensors" not in repo.files and {"LICENSE", "adapter_model.safetensors"} <= set(
@@ -123,12 +124,12 @@ def test_a_version_of_a_table(hub, tmp_path):
 
 def test_a_dry_run_shows_the_card_and_needs_no_token(hub, run, monkeypatch):
     monkeypatch.delenv("HF_TOKEN")
-    assert "How to load it" in command("publish", run.folder, "--dry-run")
+    assert "How to load it" in command("publish", run.model, "--dry-run")
     with pytest.raises(ConfigError, match="set HF_TOKEN"):
-        command("publish", run.folder)
+        command("publish", run.model)
     monkeypatch.setenv("HF_TOKEN", "hf_another_dummy_token")
     with pytest.raises(RayflowError, match="rejects the token"):
-        command("publish", run.folder)
+        command("publish", run.model)
     assert not hub.repos
 
 
@@ -136,7 +137,7 @@ def test_a_dry_run_shows_the_card_and_needs_no_token(hub, run, monkeypatch):
 def test_a_repository_of_the_other_visibility_is_left_alone(hub, run, private):
     hub.repos["models/me/small"] = Repo(private)
     with pytest.raises(ConfigError, match="exists and is"):
-        command("publish", run.folder, *["--public"] * private)
+        command("publish", run.model, *["--public"] * private)
     assert hub.repos["models/me/small"] == Repo(private) and not hub.large
 
 
@@ -155,7 +156,7 @@ def test_a_failed_upload_or_a_commit_of_others_leaves_nothing(hub, run):
     ):
         hub.on_upload = meanwhile
         with pytest.raises(RayflowError, match=said):
-            command("publish", run.folder)
+            command("publish", run.model)
     assert not repo.files
 
 
@@ -164,5 +165,5 @@ def test_damaged_weights_are_not_published(hub, tiny_model, tmp_path):
     weights = run.model / "model.safetensors"
     weights.write_bytes(weights.read_bytes()[:-4] + b"flaw")
     with pytest.raises(ArtifactError, match="damaged"):
-        command("publish", run.folder)
+        command("publish", run.model)
     assert not hub.repos

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from rayflow.config import RunConfig
 from rayflow.errors import ConfigError
+from rayflow.pipeline.held_out_reading import is_of_table
 from rayflow.pipeline.plan import Plan
 from rayflow.sources.logs.ratings import reward_column
 from rayflow.sources.read import has_unread_ratings
@@ -28,7 +29,8 @@ def check_ratings_are_read(plan: Plan, seen: Survey) -> None:
         is_imitated = bool(seen.num_targets) and (
             config.source == "targets" or method.needs.targets or checks_calls
         )
-    if is_imitated and has_unread_ratings(config.prompts.train, column):
+    # A night trains on the responses that its table has selected.
+    if is_imitated and not is_of_table(config) and has_unread_ratings(config.prompts.train, column):
         raise ConfigError(
             f"{config.prompts.train.name}: the column '{column}' looks like a reward or a rating, and source "
             f"'{config.source}' ignores it, so the model would learn the failures too. To select by it, set source: "

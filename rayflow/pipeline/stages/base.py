@@ -209,9 +209,6 @@ class ShardStage(Stage):
     def check_all(self, artifact: Artifact) -> None:
         """Say with an error, before a later stage begins, if nothing can come of all rows together."""
 
-    def check_for_reader(self, artifacts: Mapping[str, Artifact]) -> None:
-        """The same before a stage that reads its columns, if they are wrong. `artifacts` are those of the plan."""
-
 
 class WholeStage(Stage):
     """A stage that is one piece of work: it begins its artifact, fills it, and may be run again to resume."""

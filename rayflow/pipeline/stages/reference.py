@@ -16,7 +16,7 @@ from rayflow.config.evaluate import DivergenceOptions
 from rayflow.core.rows import ExactLogprobs, Failure, Reference, Row, Tokens
 from rayflow.core.schema import flat, view
 from rayflow.core.seeds import in_share
-from rayflow.errors import ConfigError, DataError, ModelError, StageError
+from rayflow.errors import ConfigError, DataError, ModelError
 from rayflow.models.resolve import load_tokenizer
 from rayflow.pipeline.checks.models import check_whole
 from rayflow.pipeline.stages.base import CheckContext, Resources, ShardStage, failure_of, read_rows
@@ -24,6 +24,7 @@ from rayflow.pipeline.stages.drift import TopLogprobsStage
 from rayflow.runtime.hardware import gpu_to_itself
 from rayflow.storage.artifact import Artifact, each_shard
 
+RECOMPUTED = "recomputed.txt"
 _SHORT_TOKENS, _BIAS_TOKENS = 50, 400
 
 
@@ -91,6 +92,11 @@ def mismatch_of(sources: Sequence[Artifact]) -> Mismatch:
     return (
         Mismatch(count, float(total / count), float(largest), float(scaled / count)) if count else Mismatch()
     )
+
+
+def is_recomputed(reference: Artifact) -> bool:
+    """Whether a stage under `source: sampler` was computed again by the model, because the two disagreed."""
+    return (reference.folder / RECOMPUTED).is_file()
 
 
 def places_in_pairs(row: PairedTokens) -> np.ndarray:
@@ -238,25 +244,14 @@ class ReferenceStage(ShardStage):
             self._scorer = scorer
         return self._scorer
 
-    def check_for_reader(self, artifacts: Mapping[str, Artifact]) -> None:
-        """Refuse to train on the sampler's log-probabilities if they are clearly not the reference model's.
-
-        Raises:
-            StageError: with the difference.
-        """
-        if not (self.sampled and self.options.source == "sampler"):
-            return
+    def has_wrong_values(self, artifacts: Mapping[str, Artifact]) -> bool:
+        """Whether the finished stage holds the sampler's log-probabilities, and they are clearly not the model's."""
+        if not (self.sampled and self.options.source == "sampler") or is_recomputed(artifacts[self.name]):
+            return False
         found = mismatch_of([artifacts[name] for name in (*self.inputs, self.name)])
         # The mean of a few responses passes the limit by chance.
-        if found.scaled_mean and found.scaled_mean > self.options.max_difference * (
-            1 + 2 / found.num_compared**0.5
-        ):
-            raise StageError(
-                f"The sampler's log-probabilities differ from the reference model's by {found.mean:.2f} nats per "
-                "response, which is more than rounding explains. Check the engine's precision and attention. To go on "
-                "with the stored samples: --set reference.source=recompute --force-stage reference. To accept the "
-                "difference, raise reference.max_difference."
-            )
+        margin = 1 + 2 / max(1, found.num_compared) ** 0.5
+        return (found.scaled_mean or 0.0) > margin * self.options.max_difference
 
     def count_tokens(self, rows: Sequence[Reference]) -> int:
         """Prompt and response tokens of the last shard."""

@@ -31,7 +31,7 @@ from rayflow.pipeline.runners.ray import stream
 from rayflow.pipeline.runners.ray.autoscaling import without_resource_requests
 from rayflow.pipeline.runners.ray.heartbeat import count_failed_start, forget_failed_starts, interval_for
 from rayflow.pipeline.runners.ray.resident_worker import ResidentWorker
-from rayflow.pipeline.runners.ray.restarts import Restarts, TooManyRestartsError, without_lost_machines
+from rayflow.pipeline.runners.ray.restarts import Restarts, without_lost_machines
 from rayflow.pipeline.runners.resident import persistent_pools, role_of
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage
 from rayflow.pipeline.stages.drift import TopLogprobsStage
@@ -98,6 +98,7 @@ class PersistentActor:
         step: _Step = ray.cloudpickle.loads(await self._feed.step.remote())
         if self._place in step.workers and role_of(step.workers[self._place].stage):
             try:
+                await self._count_start(step)
                 await self._load(step)
             except Exception as error:  # raised here, it would only make Ray Data start another actor
                 self._failure = step.channel, error
@@ -120,9 +121,10 @@ class PersistentActor:
         if self._place not in step.workers:
             return False
         options, pool, name = step.options, self._pool, step.workers[self._place].stage.name
+        await self._count_start(step)
         try:
             await self._load(step)
-        except (*stream.REFUSALS, TooManyRestartsError):
+        except stream.REFUSALS:
             raise
         except Exception as error:
             if count_failed_start(step.channel, name) > stream.failed_starts_allowed(
@@ -133,13 +135,16 @@ class PersistentActor:
         forget_failed_starts(step.channel, name)
         return True
 
+    async def _count_start(self, step: _Step) -> None:
+        if self._counted != step.channel:
+            restarts = Restarts(step.options.logs, step.options.max_restarts)
+            await asyncio.to_thread(restarts.count, step.workers[self._place].stage.name, step.channel)
+            self._counted = step.channel
+
     async def _load(self, step: _Step) -> None:
         if self._failure and self._failure[0] == step.channel:
             raise self._failure[1]
         worker, options, pool = step.workers[self._place], step.options, self._pool
-        if self._counted != step.channel:
-            self._counted, restarts = step.channel, Restarts(options.logs, options.max_restarts)
-            await asyncio.to_thread(restarts.count, worker.stage.name, step.channel)
         await self._worker.end()
         alone = stream.is_one_cpu_worker([pool]) and len(step.workers) == 1
         await self._worker.begin([worker], options.logs, alone, step.channel, interval_for(pool.most_workers))

@@ -32,10 +32,6 @@ PATIENCE_S = 300.0
 LOOK_S = 15.0
 
 
-class TooManyRestartsError(StageError):
-    """An actor has lost its process too often."""
-
-
 class MachineLostError(Exception):
     """A machine was lost, and nothing has been finished since for longer than a shard takes."""
 
@@ -129,7 +125,7 @@ class Restarts:
         """Called by an actor of the stage `name` when it begins. An actor that serves several steps names the `step`.
 
         Raises:
-            TooManyRestartsError: it has lost its process too often. An actor that ends so is not started again.
+            StageError: it has lost its process too often. An actor that ends so is not started again.
         """
         context = ray.get_runtime_context()
         path = self.logs / FOLDER / f"{name}-{step}{context.get_actor_id()}"
@@ -142,7 +138,7 @@ class Restarts:
             len(before) > self.limit and (crashes := sum(map(machines().__contains__, before))) > self.limit
         ):
             if time.monotonic() > until:
-                raise TooManyRestartsError(
+                raise StageError(
                     f"A worker of {name} has crashed {crashes} times, and compute.max_restarts is {self.limit}. "
                     f"Its logs are in {self.logs}. Finished shards are kept; run again to resume."
                 )

@@ -15,15 +15,18 @@ from tests.readme import ROOT
 pytestmark = [pytest.mark.long, pytest.mark.trainer]
 
 
-@pytest.fixture(scope="module")
-def jobs(tmp_path_factory, tiny_model, ray_home):
-    directory = tmp_path_factory.mktemp("two-nodes")
+def run_jobs(directory, tiny_model, ray_home, *which):
     environment = os.environ | {"HOME": str(ray_home), "PYTHONPATH": str(ROOT)}
     environment.pop("RAY_ADDRESS", None)
-    command = [sys.executable, "-m", "tests.pipeline.runners.ray.two_nodes", directory, tiny_model]
+    command = [sys.executable, "-m", "tests.pipeline.runners.ray.two_nodes", directory, tiny_model, *which]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=1200)
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
     return directory
+
+
+@pytest.fixture(scope="module")
+def jobs(tmp_path_factory, tiny_model, ray_home):
+    return run_jobs(tmp_path_factory.mktemp("two-nodes"), tiny_model, ray_home)
 
 
 def events(jobs, name):
@@ -67,6 +70,7 @@ def test_engines_that_share_their_devices_with_the_trainers_start_once_a_round(j
     }
 
 
-def test_rounds_go_on_without_a_node_and_are_scaled_back_on_a_trainers(jobs):
-    history = read_history(jobs / "runs/short")
+@pytest.mark.slow
+def test_rounds_go_on_without_a_node_and_are_scaled_back_on_a_trainers(tmp_path, tiny_model, ray_home):
+    history = read_history(run_jobs(tmp_path, tiny_model, ray_home, "short") / "runs/short")
     assert len(history.results) == 2 and history.results[1].scale < 1

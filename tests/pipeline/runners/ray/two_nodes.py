@@ -1,6 +1,7 @@
 """Rounds on a cluster of a head and two nodes, with an engine that says whose weights it holds.
 
-A program of its own, since a process has one Ray: `python -m tests.pipeline.runners.ray.two_nodes DIRECTORY MODEL`.
+A program of its own, since a process has one Ray:
+`python -m tests.pipeline.runners.ray.two_nodes DIRECTORY MODEL [short]`.
 """
 
 import os
@@ -68,7 +69,7 @@ def settings_of(directory, model, name, num_rounds, **engine):
     return settings | {"name": name, "rounds": {"num": num_rounds}}
 
 
-def main(directory, model):
+def main(directory, model, is_short_of_nodes):
     os.environ[EVENTS] = str(directory)
     import rayflow.pipeline.runners.ray.environment  # noqa: F401
 
@@ -90,6 +91,18 @@ def main(directory, model):
         None  # the driver must write no average, and the nodes import their own module
     )
     try:
+        if is_short_of_nodes:
+            # A third node is missing, and the engines take the devices of the others. The model drifts too far.
+            short = settings_of(directory, model, "short", 2)
+            short["train"] |= {"learning_rate": 3e-3}
+            short["evaluate"] |= {"drift": {"max_tokens": 8}, "limits": {"max_drift": 0.002}}
+            nodes = [{"name": "gpu", "count": 3, **on_device}, {"name": "head", "count": 1, "num_cpus": 2}]
+            one = on_device | {"num_workers": 1}
+            rayflow.run(
+                short
+                | {"compute": compute | {"score": one, "train": one, "nodes": nodes, "stall_minutes": 3}}
+            )
+            return
         separate = settings_of(directory, model, "separate", 3, dies_at="round-2")
         separate["evaluate"] |= {
             "drift": {"max_tokens": 8},
@@ -98,18 +111,9 @@ def main(directory, model):
         rayflow.run(separate | {"compute": compute | {"train": {"num_workers": 1}}})
         shared = settings_of(directory, model, "shared", 2)
         rayflow.run(shared | {"compute": compute | {"train": on_device | {"num_workers": 1}}})
-        # A third node is missing, and the engines take the devices of the others. The model drifts too far.
-        short = settings_of(directory, model, "short", 2)
-        short["train"] |= {"learning_rate": 3e-3}
-        short["evaluate"] |= {"drift": {"max_tokens": 8}, "limits": {"max_drift": 0.002}}
-        nodes = [{"name": "gpu", "count": 3, **on_device}, {"name": "head", "count": 1, "num_cpus": 2}]
-        one = on_device | {"num_workers": 1}
-        rayflow.run(
-            short | {"compute": compute | {"score": one, "train": one, "nodes": nodes, "stall_minutes": 3}}
-        )
     finally:
         cluster.shutdown()
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), sys.argv[2])
+    main(Path(sys.argv[1]), sys.argv[2], "short" in sys.argv[3:])
