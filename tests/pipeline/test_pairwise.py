@@ -155,7 +155,13 @@ def test_a_checkpoint_is_chosen_by_comparisons(
     plan = finished_run(config)
     lines = (plan.artifacts["train"].folder / "metrics.jsonl").read_text().splitlines()
     rates = [json.loads(line).get("eval/win_rate") for line in lines]
-    assert rates[0] is None and 0 < rates[1] < 1 and 0 < rates[2] < 1
+    assert rates[0] is None
+    if (
+        baseline == "target"
+    ):  # wins are counted as in an evaluation, and no response is as cheerful as the target
+        assert rates[1:] == [0, 0]
+    else:
+        assert 0 < rates[1] < 1 and 0 < rates[2] < 1
     assert "valid-score-sft" not in plan.stages
     labels = json.loads((config.root / "summary.json").read_text())["pairing"]["num_by_ranker"]
     against = 2 if baseline == "sft" else 1
