@@ -69,7 +69,7 @@ def downloaded(repo, folder):
 def test_a_model_goes_up_in_one_private_commit_and_loads(hub, run, tmp_path):
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
-    with pytest.raises(RayflowError, match="not clearly better"):
+    with pytest.raises(RayflowError, match="name its directory"):
         command("publish", run.folder)
     (run.model / "notes.txt").write_text("not for others")
     assert f"{hub.url}/me/small" in command(
