@@ -228,7 +228,8 @@ class JobDir:
         history.put(self._with_validation(round_))
         history.stop, history.max_drift = None, self.config.limits.max_drift
         history.write(self.root)
-        self._snapshots.take(self.plan(round_.number, evaluated=True))
+        if self.plan(round_.number).left():  # a stored round that is only judged again reads no dataset
+            self._snapshots.take(self.plan(round_.number, evaluated=True))
         plan = self.plan(round_.number)
         self.renew(plan, self._force)
         store_config(self.config)  # only now: a refused configuration must not replace the stored one
