@@ -29,7 +29,7 @@ from tests.rewards.test_http import ok, serve  # noqa: F401
 from tests.test_whole import finished_run, small_settings
 
 PROMPTS = """\
-{"prompt": "Summarise: the council met on Tuesday and ...", "target": "The council met."}
+{"question": "Summarise: the council met on Tuesday and ...", "target": "The council met."}
 {"messages": [{"role": "user", "content": "Write a short review of a rainy holiday."}]}
 """
 

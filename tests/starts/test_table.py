@@ -198,8 +198,8 @@ def test_the_dry_run_checks_the_answers_against_the_prompt_and_the_reward(tiny_m
     plain = ("run", "run.yaml", "--dry-run", f"--set=model={tiny_model}")
     assert not any(text in command(*plain) for text in ("full marks", "also a part", "is not read"))
     assert "does not get full marks" in command(*plain, "--set=prompts.train.target_column=Ticket ID")
-    said = command(*plain, "--set=prompts.train.prompt_template=Is {Ticket ID} for {Category}?")
-    assert "'Category' holds the right answers, and is also a part of the prompt" in said
+    with pytest.raises(ConfigError, match="'Category' holds the right answers, and is also a part"):
+        command(*plain, "--set=prompts.train.prompt_template=Is {Ticket ID} for {Category}?")
 
 
 TAGS = [["Billing", "Login"], ["Login"], [], ["Tech", "Billing"]] * 15
