@@ -204,6 +204,7 @@ class RoundLoop:
                 harm="Its training diverged.",
                 failed=[DIVERGED],
                 learning_rate=min(config.train.rates, default=0.0),
+                target_kl=config.train.target_kl if config.train.is_adaptive else None,
                 stay_close=config.train.stay_close,
             )
         if isinstance(error, DivergedError) or history.chosen is None:

@@ -183,7 +183,7 @@ def test_a_method_goes_over_a_configuration_without_what_it_extends(method: Path
     found, ready = load_config(file, ["sample.max_tokens=300", f"@{method}"]), load_config(method)
     assert (found.name, found.model) == (method.stem, own.model)
     assert (found.reward, found.compute) == (own.reward, own.compute)
-    assert (found.sample.max_tokens, found.train.learning_rate) == (300, own.train.learning_rate)
+    assert found.sample.max_tokens == 300 and "learning_rate" not in found.train.model_fields_set
     assert found.prompts.evaluation is None and ready.prompts.evaluation is not None
     assert (found.source, found.select, found.pair) == (ready.source, ready.select, ready.pair)
     assert (found.train.loss, found.rounds) == (ready.train.loss, ready.rounds)
@@ -305,7 +305,7 @@ def test_weights_of_4_bits_ask_for_such_a_reference_only_where_there_is_one(file
 
 
 def test_an_adapter_learns_with_ten_times_the_rate_unless_one_is_given(file: Path) -> None:
-    adapted = load_config(file, ["train.adapter.kind=lora"])
+    adapted = load_config(file, ["train.adapter.kind=lora", "source=direct"])
     assert adapted.train.learning_rate == 1e-4
     assert (
         load_config(file, ["train.adapter.kind=lora", "train.learning_rate=1e-6"]).train.learning_rate == 1e-6

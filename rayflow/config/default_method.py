@@ -3,7 +3,7 @@
 reward      loss                select                          pair
 any         pairs               rejection                       first_round
 any         sft_dpo             rejection, beta auto            first_round, good ties kept
-any         margin_dpo_nll      all                             best_worst, also with a verifier
+any         margin_dpo_nll      all                             best_worst of all tied, also with a verifier
 any         others              rejection                       none
 verifier    pairs               all                             right_wrong
 verifier    imitates            top_k of 4, min_reward 1        none
@@ -42,7 +42,7 @@ def default_method(data: dict[str, Any]) -> dict[str, Any]:
     paired = wanted is None or wanted.unit == "pairs"
     if wanted is not None and wanted.top_margin_fraction:
         select = _with_default("selection", select, {"kind": "all"})
-        pair = _with_default("pairing", pair, {"kind": "best_worst"})
+        pair = _with_default("pairing", pair, {"kind": "best_worst", "tied": "all"})
     elif wanted is not None and _is_verifier(data.get("reward")):
         right_only = {"min_reward": RIGHT_REWARD} if wanted.imitates or wanted.imitates_chosen else {}
         if paired:

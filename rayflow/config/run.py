@@ -569,6 +569,18 @@ class RunConfig(JobConfig):
             raise ValueError("is required")
         return reward
 
+    @property
+    def trains_on_own_samples(self) -> bool:
+        """Whether the policy generates its candidates. It has much further to go to a teacher or to gold answers."""
+        is_own = self.sample.model in (None, self.model) and not self.sample.resolved_sources
+        return self.source == "sampled" and is_own
+
+    @model_validator(mode="after")
+    def _own_samples_have_an_adaptive_rate(self) -> RunConfig:
+        if self.trains_on_own_samples:
+            self.__dict__["train"] = self.train.with_adaptive_default()
+        return self
+
     @model_validator(mode="after")
     def _fits_source(self) -> RunConfig:
         if not self.selects and (self.select or self.pair):
@@ -649,7 +661,7 @@ class RunConfig(JobConfig):
             "train.choose.limits"
             if self.train.searches
             and self.evaluate.limits is None
-            and (self.train.validates or not self.train.rates)
+            and (self.train.validates or self.train.learning_rate == "auto")
             else "evaluate.limits"
         )
 

@@ -20,9 +20,10 @@ if TYPE_CHECKING:
 
 
 class MarginDpoNll:
-    """max(0, r_w - r_l) (log(1 + exp(-gamma ((L_w - R_w) - (L_l - R_l)))) - nll_weight L_w / |y_w|) for every pair.
+    """max(0, r_w - r_l) (log(1 + exp(-gamma ((L_w - R_w) - (L_l - R_l)))) - nll_weight L_w / n) for every pair.
 
-    The train stage has divided the rewards by the median margin (see `training.margins`).
+    n is the chosen response's length, or `nll_tokens` if that is less. The train stage has divided the rewards by the
+    median margin (see `training.margins`).
     """
 
     class Config(KindOptions):
@@ -30,7 +31,9 @@ class MarginDpoNll:
 
         Attributes:
             gamma: scales the log-probability ratios, in nats. It is `beta` in TRL's DPO.
-            nll_weight: multiplies the chosen response's mean NLL per token.
+            nll_weight: multiplies the chosen response's NLL, which is divided by its length.
+            nll_tokens: the most that the NLL is divided by. DPO is a sum over the tokens, so beside it a mean would
+                vanish in long responses. null takes the mean at any length.
             top_fraction: the fraction of the prompts that is trained on. A prompt without a pair counts with a margin
                 of 0, and equal margins are kept together. With `by_task`, each task keeps this fraction.
         """
@@ -38,6 +41,7 @@ class MarginDpoNll:
         kind: str = "margin_dpo_nll"
         gamma: float = Field(default=0.3, gt=0)
         nll_weight: float = Field(default=1.0, ge=0)
+        nll_tokens: int | None = Field(default=20, gt=0)
         top_fraction: float = Field(default=0.5, gt=0, le=1)
 
     unit: Literal["pairs"] = "pairs"
@@ -49,7 +53,7 @@ class MarginDpoNll:
     separable = True
 
     def __init__(self, options: Config) -> None:
-        self.gamma, self.nll_weight = options.gamma, options.nll_weight
+        self.gamma, self.nll_weight, self.nll_tokens = options.gamma, options.nll_weight, options.nll_tokens
         self.top_margin_fraction = options.top_fraction
 
     def __call__(self, inputs: LossInputs) -> Tensor:
@@ -60,4 +64,5 @@ class MarginDpoNll:
         chosen, rejected = inputs.pairs.unbind(dim=1)
         margins = (inputs.rewards[chosen] - inputs.rewards[rejected]).clamp(min=0).to(ratios.dtype)
         dpo = softplus(self.gamma * (ratios[rejected] - ratios[chosen]))
-        return margins * (dpo - self.nll_weight * (inputs.logprobs / inputs.num_tokens)[chosen])
+        lengths = inputs.num_tokens.clamp(min=1, max=self.nll_tokens)
+        return margins * (dpo - self.nll_weight * (inputs.logprobs / lengths)[chosen])

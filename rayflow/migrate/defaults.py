@@ -28,7 +28,8 @@ class Kept:
 
 def kept_settings(config: JobConfig, stored: Mapping[str, Any]) -> Kept:
     """For a configuration that continues the job whose settings are `stored`."""
-    defaults, notes = former_defaults(config, stored), []
+    defaults = former_defaults(config, stored) | _fixed_rate(config, stored) | _one_pair(config, stored)
+    notes = []
     is_table = isinstance(config, RefreshConfig)
     if isinstance(config, RefreshConfig):
         if _CONTINUAL not in defaults and config.refresh.continual is not None:
@@ -51,6 +52,25 @@ def kept_settings(config: JobConfig, stored: Mapping[str, Any]) -> Kept:
         for key, value in texts.items()
     ]
     return Kept(defaults | texts | _first_rows(config, stored), notes)
+
+
+def _fixed_rate(config: JobConfig, stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Before 0.8.0, a rate that was not named was a fixed one under every source."""
+    if not isinstance(config, RunConfig) or "learning_rate" in config.train.model_fields_set:
+        return {}
+    former = 1e-4 if config.train.adapter else 1e-5
+    is_kept = config.train.is_adaptive and stored.get("train", {}).get("learning_rate") == former
+    return {"train.learning_rate": former} if is_kept else {}
+
+
+def _one_pair(config: JobConfig, stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Before 0.8.0, `margin_dpo_nll` had no `nll_tokens`, and its default pairing made one pair."""
+    if not isinstance(config, RunConfig) or getattr(config.pair, "tied", None) != "all":
+        return {}
+    loss, pair = stored.get("train", {}).get("loss", {}), stored.get("pair") or {}
+    is_old = loss.get("kind") == "margin_dpo_nll" and loss.get("nll_tokens") is None
+    is_kept = is_old and pair.get("kind") == "best_worst" and pair.get("tied", "first") == "first"
+    return {"pair.tied": "first"} if is_kept else {}
 
 
 def _first_rows(config: JobConfig, stored: Mapping[str, Any]) -> dict[str, Any]:

@@ -80,8 +80,10 @@ ADDED: Table = {
     "VllmEngine.Config": {"head_dtype": None},
     "EngineJudge.Config": {"template_kwargs": {}},
     "SigmoidNorm.Config": {"noise": 0.0, "correct": False, "label_temperature": None},
+    "MarginDpoNll.Config": {"nll_tokens": None},
     "ChatOptions": _NO_CHAT,
     "AllPairs.Config": {"max_pairs": None},
+    "BestWorst.Config": {"tied": "first"},
     "Delta.Config": {"chosen": [], "rejected": []},
     "PointwiseOptions": {"guards": None},
     "ClassifierReward.Config": {"chat_template": None, "truncation": None, "pooling": "last_token"},
@@ -134,7 +136,13 @@ ADDED: Table = {
         "validate_models": True,
     },
     "LimitOptions": {"allow": [], "enforce": ["copying", "shortening"]},
-    "TrainOptions": {"rounding": "stochastic", "adapter": None, "stay_close": 0.0, "stay_close_seed": 0},
+    "TrainOptions": {
+        "rounding": "stochastic",
+        "adapter": None,
+        "stay_close": 0.0,
+        "stay_close_seed": 0,
+        "target_kl": 0.5,
+    },
 }
 """Each setting that a release lacked, with the value that does what that release did.
 

@@ -87,6 +87,7 @@ class TrainingResult:
         tokens: the cost of sampling the version's new rows, and of the training run (see `computed_tokens`).
         settings: the fingerprint of the user's training settings.
         learning_rate: of the kept model, or else the lowest one that was tried.
+        target_kl: None unless that rate was adaptive.
         drift: at that rate, before the update was scaled down.
         failed: the rules and limits for which the gate held the model back.
         base: the configuration's `model` on that night.
@@ -101,6 +102,7 @@ class TrainingResult:
     tokens: int = 0
     settings: str = ""
     learning_rate: float
+    target_kl: float | None = None
     stay_close: float = 0.0
     drift: float | None = None
     failed: list[str] = field(default_factory=list)

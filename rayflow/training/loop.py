@@ -18,7 +18,7 @@ from rayflow.training.checkpoints import CheckpointStore, Pace
 from rayflow.training.dataset import GroupFile
 from rayflow.training.job import TrainJob
 from rayflow.training.memory_settings import MemorySettings
-from rayflow.training.metrics import Metrics, MetricsLog
+from rayflow.training.metrics import Metrics, MetricsLog, read_metrics
 from rayflow.training.read_back import Probe, SavedModelError, probe_groups
 from rayflow.training.steps import Steps
 from rayflow.training.time_left import TrainingTimer
@@ -70,6 +70,8 @@ def _train(
     steps = Steps(job, groups, backend)
     with store.newest() as folder:
         done = backend.load_state(folder) if folder is not None else 0
+    if steps.step_size is not None and done:
+        steps.step_size.replay(read_metrics(job.metrics_path)[:done])
     probe = _probe(job, steps)
     begin = time.monotonic()
     if job.trial_save and not done:

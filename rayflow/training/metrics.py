@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
     from rayflow.losses.base import LossInputs
-    from rayflow.training.options import Objective
+    from rayflow.training.options import Objective, TrainOptions
 
 
 Metrics = dict[str, float]
@@ -33,6 +33,8 @@ PEAK_RSS, PEAK_GPU = "memory/peak_rss_bytes", "memory/peak_gpu_bytes"
 _SUMS = ("loss", "rewards/chosen", "rewards/rejected", "rewards/accuracies", "logps/chosen", "logps/rejected")
 
 WIN_RATE, NUM_PROMPTS = "eval/win_rate", "eval/num_prompts"
+TASK_KL, TARGET_KL, PEAK_RATE = "step_size/kl", "step_size/target_kl", "step_size/peak_rate"
+"""Under an adaptive rate: nats per response, and the fixed peak rate whose steps so far would have had the same sum."""
 
 
 @dataclass(frozen=True)
@@ -219,6 +221,11 @@ def logged_steps(folder: Place) -> list[Metrics]:
         f"{path}, line {bad}, is not a training step: the file is corrupt. Restore it from a backup, or delete the "
         "line. The report then shows the curves without that step."
     )
+
+
+def trained_rate(options: TrainOptions, totals: Mapping[str, Any]) -> float:
+    """The learning rate of a finished training at one rate. `totals` is what it has said of itself."""
+    return float(f"{totals['last'][PEAK_RATE]:.1e}") if options.is_adaptive else options.rates[0]
 
 
 def kept_step(steps: Sequence[Metrics]) -> int | None:

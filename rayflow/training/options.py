@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Final, Literal
 
 from pydantic import (
     BeforeValidator,
@@ -27,6 +27,8 @@ _ADAPTER_RATE = 1e-4
 CHOSEN = ("zero_stage", "gradient_checkpointing", "micro_batch_tokens")
 """The memory settings. Those that are unset or "auto" are chosen when training starts (see `memory_choice`)."""
 _AUTO = "auto"
+ADAPTIVE: Final = "adaptive"
+"""The learning rate that follows from `target_kl` (see `step_size`)."""
 
 
 def _or_auto(kind: Any) -> BeforeValidator:
@@ -181,9 +183,12 @@ class TrainOptions(Options):
         num_epochs: passes over the training data.
         batch_size: prompts per optimizer step, over all workers. A prompt counts once, however many responses and
             pairs it has.
-        learning_rate: the peak learning rate, reached at the end of the warmup. "auto" tries a few rates on the
-            same samples and keeps the best model (see `choose`), and a list tries those rates. If unset, 1e-5, or
-            1e-4 with an adapter.
+        learning_rate: the peak learning rate, reached at the end of the warmup. "adaptive" scales the schedule while it
+            trains, so that it ends at `target_kl`. "auto" tries a few rates on the same samples and keeps the best
+            model (see `choose`), and a list tries those rates. If unset, "adaptive" where the policy trains on its own
+            samples. Otherwise it is 1e-5, or 1e-4 with an adapter.
+        target_kl: how far an adaptive rate moves the policy. The training ends when the KL from its start, in nats per
+            response to the task, is this number times the square root of such a response's entropy.
         lr_scheduler: the schedule after the warmup: linear or cosine decay to 0, or constant.
         warmup_fraction: the fraction of all optimizer steps during which the learning rate rises linearly.
         weight_decay: decoupled weight decay, as in AdamW, applied to every trained parameter.
@@ -223,10 +228,13 @@ class TrainOptions(Options):
         | {"checkpoint_every_steps", "keep_checkpoints"}
     )
 
+    BINDING_IF_SET: ClassVar[frozenset[str]] = frozenset({"learning_rate"})
+
     loss: LossOptions = Field(default={"kind": "sigmoid_norm"}, validate_default=True)
     num_epochs: int = Field(default=1, ge=1)
     batch_size: int = Field(default=32, ge=1)
-    learning_rate: PositiveFloat | tuple[PositiveFloat, ...] | Literal["auto"] = 1e-5
+    learning_rate: PositiveFloat | tuple[PositiveFloat, ...] | Literal["auto", "adaptive"] = 1e-5
+    target_kl: float = Field(default=0.5, gt=0)
     lr_scheduler: Literal["linear", "cosine", "constant"] = "linear"
     warmup_fraction: float = Field(default=0.1, ge=0, lt=1)
     weight_decay: float = Field(default=0.0, ge=0)
@@ -248,10 +256,22 @@ class TrainOptions(Options):
 
     @property
     def rates(self) -> tuple[float, ...]:
-        """The learning rates that are given; none for "auto"."""
-        if self.learning_rate == "auto":
+        """The learning rates that are given; none for "auto" and "adaptive"."""
+        if isinstance(self.learning_rate, str):
             return ()
         return self.learning_rate if isinstance(self.learning_rate, tuple) else (self.learning_rate,)
+
+    @property
+    def is_adaptive(self) -> bool:
+        """Whether `target_kl` decides the learning rate."""
+        return self.learning_rate == ADAPTIVE
+
+    def with_adaptive_default(self) -> TrainOptions:
+        """For a policy that trains on its own samples. The rate stays unset, so it follows a change of the source."""
+        options = self.model_copy()
+        if "learning_rate" not in self.model_fields_set:
+            options.__dict__["learning_rate"] = ADAPTIVE
+        return options
 
     @property
     def searches(self) -> bool:
@@ -277,7 +297,9 @@ class TrainOptions(Options):
                 return tuple(dict.fromkeys(rates)) if isinstance(rates, tuple) else rates
         except ValueError:
             pass
-        raise ValueError("Input should be a finite number greater than 0, a list of such numbers, or auto")
+        raise ValueError(
+            "Input should be a finite number greater than 0, a list of such numbers, auto or adaptive"
+        )
 
     @model_validator(mode="before")
     @classmethod
@@ -306,7 +328,13 @@ class TrainOptions(Options):
     def _auto_is_unset(cls, data: Any) -> Any:
         if not isinstance(data, dict):
             return data
-        return {name: value for name, value in data.items() if name not in CHOSEN or value != _AUTO}
+        unset = dict.fromkeys(CHOSEN, _AUTO) | {"learning_rate": None}
+        return {name: value for name, value in data.items() if name not in unset or value != unset[name]}
+
+    @field_serializer("learning_rate")
+    def _stored_as_unset(self, value: Any, info: FieldSerializationInfo) -> Any:
+        is_unset = self.is_adaptive and "learning_rate" not in self.model_fields_set
+        return None if info.context == STORED and is_unset else value
 
     @field_serializer(*CHOSEN)
     def _stored_as_auto(self, value: int, info: FieldSerializationInfo) -> Any:

@@ -80,6 +80,7 @@ class Batch:
         head_chunks: in how many pieces the logits are computed.
         top_token_ids, top_logprobs: the starting model's distribution at each target, for a KL term (see `kl`).
         by_token: a policy returns the log-probability of each target, and not their sums.
+        gives_top_tokens: a policy returns its `kl.top_logprobs` side by side, [n, 2k + 1] float32.
     """
 
     input_ids: torch.Tensor
@@ -95,6 +96,7 @@ class Batch:
     top_token_ids: torch.Tensor | None = None
     top_logprobs: torch.Tensor | None = None
     by_token: bool = False
+    gives_top_tokens: bool = False
 
     def inputs(self, model: Any) -> dict[str, Any]:
         """What a transformers model is called with. The model is told to attend to such rows."""

@@ -36,7 +36,7 @@ from rayflow.models.rankers import encoder_log_odds, first_logits
 from rayflow.models.resolve import load_tokenizer, read_config
 from rayflow.training.adapters import add_adapter, check_start, is_adapted
 from rayflow.training.heads import chunked_logprobs, head_logits, token_logprobs
-from rayflow.training.kl import token_kl
+from rayflow.training.kl import token_kl, top_logprobs
 from rayflow.training.lean_layers import lean_layers
 from rayflow.training.pack import has_plain_head
 
@@ -64,8 +64,11 @@ class ResponseScorer(nn.Module):
     def forward(self, batch: Batch) -> torch.Tensor:
         """Summed log-probabilities of the responses: [m] float32, nats, EOS included, prompt excluded.
 
-        For a `kl.kl_batch` it is the summed KL of its one response.
+        For a batch with the starting model's distributions it is the summed KL. See also `Batch.gives_top_tokens`.
         """
+        if batch.gives_top_tokens:
+            token_ids, logprobs = top_logprobs(self.logits(batch))
+            return torch.cat([token_ids.float(), logprobs], dim=1)
         if batch.top_token_ids is not None and batch.top_logprobs is not None:
             return token_kl(self.logits(batch), batch.top_token_ids, batch.top_logprobs).sum()
         return response_logprobs(self.model, batch)

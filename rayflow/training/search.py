@@ -92,7 +92,8 @@ def planned_models(options: TrainOptions, num_steps: int) -> tuple[int, int]:
     """The most trainings of a search, and the averages of its winner."""
     assert options.choose is not None
     auto = options.choose.max_trainings or (5 if num_steps <= SHORT_STEPS else 2)
-    return (len(options.rates) or auto) if options.validates else 1, len(options.choose.scales)
+    is_one = options.is_adaptive or not options.validates
+    return 1 if is_one else len(options.rates) or auto, len(options.choose.scales)
 
 
 def tie_margin(win_rate: float, low: float, high: float) -> float:
@@ -167,7 +168,9 @@ def next_point(
     assert options.choose is not None and options.choose.limits is not None
     if trained and not options.validates:
         return None
-    if options.learning_rate != "auto":
+    if options.is_adaptive:
+        rate = None if trained else guess
+    elif options.learning_rate != "auto":
         rate = next((each for each in options.rates if each not in trained), None)
     elif why_hopeless(candidates, options.choose.limits.max_drift):
         rate = None

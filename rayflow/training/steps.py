@@ -37,12 +37,15 @@ from rayflow.training.kl import kl_batch
 from rayflow.training.metrics import PEAK_GPU, PEAK_RSS, Metrics, Totals, averages, part_means
 from rayflow.training.pack import Batch, Layout, pack, share_common_prefix
 from rayflow.training.shares import Share, components
+from rayflow.training.step_size import StepSize, TaskKl, step_size_of
 
 if TYPE_CHECKING:
     from rayflow.training.job import TrainJob
 
 
 _NAMES = (PEAK_RSS, PEAK_GPU)
+_MEASURED_GROUPS = (8, 32)
+"""The least and the most prompts on which `target_kl` is measured."""
 _GROUPS_AT_ONCE = 8
 """For the metrics. A listwise loss compares all responses that it gets with each other."""
 
@@ -53,7 +56,7 @@ class Steps:
     Args:
         job: what is trained on what.
         groups: the data.
-        backend: set up.
+        backend: set up, with the starting model's weights.
 
     Raises:
         DataError: no group gives the loss anything to work on.
@@ -84,6 +87,13 @@ class Steps:
         self.total = options.num_epochs * self.per_epoch
         path = job.ordinary_path
         self.ordinary = [] if path is None else from_table(pq.read_table(local(path)), StartResponse)
+        self.step_size: StepSize | None = None
+        if options.is_adaptive:
+            # Those that are trained last: the KL of a response that has been trained on would overstate the others'.
+            order = self.batching.shuffled(self._members_of(0), 0)
+            last = order[-int(np.clip(len(order) // 8, *_MEASURED_GROUPS)) :]
+            self._task_kl = TaskKl([groups[int(index)] for index in last], backend, self.layout.shared)
+            self.step_size = step_size_of(job, self.total, self._task_kl.entropy)
 
     def plans(self, first: int) -> Iterator[tuple[int, OptimizerStep]]:
         """(1-based number, plan) of the optimizer steps after the first `first`."""
@@ -151,7 +161,8 @@ class Steps:
         if self.ordinary:
             weight = sum(self._token_weight(each, batch, values, units) for each in chunks)
             ordinary = {"stay_close/kl": self._stay_close(number, weight)}
-        rate = learning_rate(self.options, number - 1, self.total)
+        control = self.step_size
+        rate = control.rate(number) if control else learning_rate(self.options, number - 1, self.total)
         norm = self.backend.step(rate)
         parts = [self._totals(each, batch, values, units) for each in chunks]
         totals, memory = add_up_with_memory(self.backend, Totals.add(parts, len(self.part_units)))
@@ -162,12 +173,14 @@ class Steps:
             raise _not_finite("loss", number, self.groups, wrong or plan.groups)
         if not np.isfinite(norm):
             raise _not_finite("gradient norm", number, self.groups, plan.groups)
+        moved = control.record(number, self._task_kl() if control.is_due(number) else None) if control else {}
         return averages(totals, time.monotonic() - started, self.objective) | {
             **part_means(totals, self.part_units, units),
             # A worker without groups of its own has not seen whether the loss has metrics.
             **(self._own_metrics(plan.groups, batch, values, units) if self._has_metrics or not own else {}),
             **memory,
             **ordinary,
+            **moved,
             "learning_rate": rate,
             "grad_norm": norm,
             "step": number,

@@ -12,6 +12,7 @@ from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT
 _NEAR_LIMIT, _FAR_FROM_LIMIT = 0.7, 0.4
 """Fractions of `max_drift`."""
 _MAX_WEIGHT_FACTOR = 8
+TARGET_GROWTH = 4.0
 _LOSSES = {*LOSSES, DIVERGED}
 
 
@@ -20,6 +21,8 @@ class LastTraining(Protocol):
 
     @property
     def learning_rate(self) -> float: ...
+    @property
+    def target_kl(self) -> float | None: ...
     @property
     def stay_close(self) -> float: ...
     @property
@@ -37,11 +40,13 @@ class Tuning:
     Attributes:
         learning_rate: None leaves it to the first guess.
         reason: a sentence if a setting has changed since the last training.
+        rate_factor: what the last training's outcome asks of the rate.
     """
 
     learning_rate: float | None
     stay_close: float
     reason: str = ""
+    rate_factor: float = 1.0
 
 
 def next_tuning(
@@ -74,4 +79,21 @@ def next_tuning(
     # The exponent is that of the first guess.
     rate = last.learning_rate * rate_factor * (last.num_rows / num_rows) ** 0.25
     weight = min(max(min_weight, weight_factor * last.stay_close), _MAX_WEIGHT_FACTOR * min_weight)
-    return Tuning(float(f"{rate:.2e}"), weight, reason)
+    return Tuning(float(f"{rate:.2e}"), weight, reason, rate_factor)
+
+
+def next_target(last: LastTraining | None, rate_factor: float, configured: float, highest: float) -> float:
+    """`target_kl` for an adaptive rate. Its factors are the squares of a rate's.
+
+    A large step pays while the samples agree on a direction, which a significant gain shows. Otherwise it is mostly
+    noise, and damages what the model can do already.
+    """
+    if last is None or last.target_kl is None:
+        return configured
+    if rate_factor < 1:
+        target = last.target_kl * rate_factor**2
+    elif last.failed:
+        target = min(last.target_kl, max(configured, last.target_kl / 2))
+    else:
+        target = last.target_kl * TARGET_GROWTH
+    return float(f"{min(target, highest):.3g}")

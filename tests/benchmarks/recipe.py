@@ -1,225 +1,170 @@
-"""The trials that chose the recipe: three short rounds of one variant, measured on validation prompts.
+"""The trials that chose the recipe: a few rounds of one variant, measured on prompts that no trial trains on.
 
-They use rayflow's engine, losses and optimizer steps in one process, so that a trial can also change what no setting
-reaches, such as the optimizer's state between rounds.
+They use rayflow's engine, pairings, losses and optimizer steps in one process, without the decisions of a job.
 """
 
 from __future__ import annotations
 
 import argparse
-import math
+import json
 import os
 import tempfile
 import time
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-import torch
 
 from jobs.studies.grpo import tasks
 from rayflow.engines.base import Generation, SamplingOptions
 from rayflow.selection.beta import in_own_betas
 from rayflow.selection.rejection import RejectionSampling
-from rayflow.training.averaging import write_average
 from rayflow.training.backends.single import PlainBackend
 from rayflow.training.dataset import GroupFile, TrainingGroup, write_groups
 from rayflow.training.job import TrainJob
+from rayflow.training.margins import with_largest_margins
+from rayflow.training.metrics import TARGET_KL, TASK_KL
 from rayflow.training.options import TrainOptions
 from rayflow.training.steps import Steps
 from tests.benchmarks.grpo_evaluator import Evaluator, read_prompts
 
-_PLUGINS = "jobs.studies.grpo.plugins"
-_NUM_ROUNDS, _MAX_DRIFT = 3, 0.05
+_HELD_OUT = 300
+"""The validation prompts, and the last training prompts to fill that number."""
 
 
 @dataclass(frozen=True)
 class Trial:
-    """The defaults are rounds of DPO with NLL, on each prompt's best and worst candidate.
+    """What a trial may change.
 
     Attributes:
-        responses: "ends" pairs the best with the worst, "all" keeps each, and "rso" pairs the ends of 8 that
-            rejection sampling has accepted.
-        top_fraction: of the prompts, by their margins.
-        is_stale: a round samples from the model that the previous round began with, as if both ran at once.
-        is_constant: one constant rate, in place of a decay in each round.
-        average_steps: the time constant of a moving average of the weights, which is then the result.
+        pairs: "ends" pairs one best response with one worst, "ties" each best with each worst, "all" every two that
+            differ, and "rso" the ends of 8 that rejection sampling has accepted.
+        train: settings of `TrainOptions`, over the recipe's.
     """
 
+    num_rounds: int = 3
     num_prompts: int = 64
     num_candidates: int = 8
-    temperature: float = 1.0
-    top_k: int = 0
-    responses: str = "ends"
-    loss: str = "dpo_nll"
-    per: str = "sum"
-    weighted: bool = False
-    top_fraction: float = 1.0
-    batch_size: int = 8
-    rate: float = 3e-5
-    is_constant: bool = False
-    keeps_optimizer: bool = False
-    momentum: float = 0.9
-    average_steps: int = 0
-    stay_close: float = 0.0
-    frozen_layers: int = 0
-    is_stale: bool = False
-
-
-_KEPT = Trial(is_constant=True, keeps_optimizer=True)
-_RECIPE = Trial(weighted=True, top_fraction=0.5, batch_size=4)
-TRIALS = {
-    "pilot": Trial(),
-    "one-optimizer": replace(_KEPT, rate=5e-5),
-    "one-optimizer-close": replace(_KEPT, rate=5e-5, stay_close=1),
-    "average": replace(_KEPT, rate=2e-5, average_steps=5),
-    "stale-all": replace(_KEPT, loss="masked_gradient", responses="all", rate=5e-5, stay_close=1),
-    "cooler": Trial(temperature=0.7, top_k=40),
-    "weighted": Trial(weighted=True),
-    "upper-layers": Trial(weighted=True, frozen_layers=15, rate=5e-5),
-    "weighted-half": _RECIPE,
-    "half": replace(_RECIPE, weighted=False),
-    "no-momentum": replace(_RECIPE, momentum=0.0, is_constant=True, rate=2e-5),
-    "per-response": replace(_RECIPE, per="response"),
-    "per-pair": replace(_RECIPE, per="pair"),
-    "faster-close": replace(_RECIPE, rate=5e-5, stay_close=1),
-    "larger-batch": replace(_RECIPE, batch_size=8, rate=4e-5, stay_close=1),
-    "one-round-old": replace(_RECIPE, batch_size=8, rate=4e-5, stay_close=1, is_stale=True),
-    "more-candidates": replace(_RECIPE, num_candidates=16, num_prompts=40, top_fraction=0.6),
-    "rso": replace(_RECIPE, num_candidates=32, num_prompts=24, top_fraction=1.0, responses="rso"),
-}
+    pairs: str = "ties"
+    train: dict[str, Any] = field(default_factory=dict)
+    seed: int = 1
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Which trial."""
+    """Which trials."""
     parser.add_argument("data", type=Path, help="as for grpo")
-    parser.add_argument("trial", choices=TRIALS)
-    parser.add_argument("--task", choices=tasks.TASKS, default="qamr")
+    parser.add_argument("task", choices=tasks.TASKS)
+    parser.add_argument("trials", nargs="+", type=json.loads, help="""such as '{"pairs": "all"}'""")
+    parser.add_argument("--model", help="in place of the task's")
     parser.add_argument("--output", type=Path, default=Path("runs/grpo"), help="as for grpo")
-    parser.add_argument("--num-prompts", type=int, help="of a round")
 
 
 def run(arguments: argparse.Namespace) -> dict[str, Any]:
-    """Train, scale back into the drift limit, and measure."""
+    """Each trial's figures, which are also appended to `trials.jsonl`."""
     tasks.write(arguments.data, arguments.output)
     os.chdir(arguments.output)
-    task, trial = tasks.TASKS[arguments.task], TRIALS[arguments.trial]
-    trial = replace(trial, num_prompts=arguments.num_prompts or trial.num_prompts)
-    train, validation = (read_prompts(Path(arguments.task, f"{split}.jsonl")) for split in tasks.SPLITS[:2])
-    validation = (
-        validation + train[-120:] if task.is_chat else validation[:128]
-    )  # no trial reaches those rows
-    with closing(Evaluator(task)) as evaluator, tempfile.TemporaryDirectory() as scratch:
-        model, found = _trained(trial, task, train, evaluator, Path(scratch))
-        found["drift"] = evaluator.drift(model)
-        if found["drift"] > _MAX_DRIFT:
-            write_average(task.model, Path(model), math.sqrt(0.048 / found["drift"]), Path(scratch, "scaled"))
-            model = f"{scratch}/scaled"
-        return found | {
-            "score": round(np.mean([row["score"] for row in evaluator.rows(model, validation)]), 3)
-        }
+    task = tasks.TASKS[arguments.task]
+    task = replace(task, model=arguments.model or task.model)
+    train, held_out = (read_prompts(Path(arguments.task, f"{split}.jsonl")) for split in tasks.SPLITS[:2])
+    border = len(train) + len(held_out) - _HELD_OUT
+    train, held_out, found = train[:border], held_out + train[border:], []
+    with closing(Evaluator(task)) as evaluator:
+        trials = _Trials(task, train, evaluator)
+        for settings in arguments.trials:
+            with tempfile.TemporaryDirectory() as scratch:
+                model, figures = trials.trained(Trial(**settings), Path(scratch))
+                scores = [row["score"] for row in evaluator.rows(model, held_out)]
+                figures |= {"drift": evaluator.drift(model), "score": round(float(np.mean(scores)), 3)}
+            found.append({"task": arguments.task, "model": task.model, "trial": settings, **figures})
+            with Path("trials.jsonl").open("a") as file:
+                file.write(json.dumps(found[-1]) + "\n")
+    return {"trials": found}
 
 
-class _Backend(PlainBackend):
-    """With the trial's optimizer, schedule and moving average."""
+class _Trials:
+    """Trials on one task. They share the starting model's responses, whose time counts for each."""
 
-    def start(self, job: TrainJob, trial: Trial) -> None:
-        self.setup(job)
-        if trial.frozen_layers:
-            inner = self.scorer.model.model
-            for module in (inner.embed_tokens, *inner.layers[: trial.frozen_layers]):
-                module.requires_grad_(False)
-        self.weights = self.masters = [each for each in self.weights if each.requires_grad]
-        self.trial, self.num_steps = trial, 0
-        self.average = [each.detach().clone() for each in self.weights] if trial.average_steps else []
+    def __init__(self, task: tasks.Task, prompts: list[Any], evaluator: Evaluator) -> None:
+        self._task, self._prompts, self._evaluator = task, prompts, evaluator
+        self._ordinary, self._first_samples = evaluator.start_responses("train"), {}
 
-    def new_optimizer(self) -> None:
-        betas = self.trial.momentum, 0.95
-        self.optimizer = torch.optim.AdamW(self.masters, betas=betas, weight_decay=0, fused=True)
+    def trained(self, trial: Trial, scratch: Path) -> tuple[str, dict[str, Any]]:
+        """The last model's directory, and each round's figures."""
+        recipe = {"loss": "margin_dpo_nll", "batch_size": 8, "stay_close": 1, "precision": "float32"}
+        options = TrainOptions(**recipe | {"learning_rate": "adaptive"} | trial.train)
+        model, rounds, num_steps = self._task.model, [], 0
+        for number in range(trial.num_rounds):
+            groups, figures = self._sampled(trial, model, number)
+            job, backend = TrainJob(options, model, scratch / "groups.arrow", scratch, seed=1), PlainBackend()
+            begin = time.monotonic()
+            write_groups(job.groups_path, with_largest_margins(groups.copy, options.loss.top_fraction))
+            backend.setup(job)
+            steps = Steps(job, GroupFile(job.groups_path), backend)
+            steps.ordinary = self._ordinary[num_steps:] + self._ordinary[:num_steps]
+            metrics = [steps.run(*each) for each in steps.plans(0)]
+            backend.save_model(scratch / str(number), model)
+            model, num_steps = str(scratch / str(number)), num_steps + steps.total
+            figures |= {
+                "training_seconds": round(time.monotonic() - begin),
+                "rates": [float(f"{each['learning_rate']:.2g}") for each in metrics],
+                "accuracies": [round(each["rewards/accuracies"], 2) for each in metrics[1:]],
+                "kl": [round(each[TASK_KL], 3) for each in metrics if TASK_KL in each],
+                "target": round(metrics[-1].get(TARGET_KL, 0), 3),
+            }
+            print(figures, flush=True)
+            rounds.append(figures)
+        return model, {"rounds": rounds}
 
-    def step(self, learning_rate: float) -> float:
-        self.num_steps += 1
-        norm = super().step(
-            self.trial.rate * min(1, self.num_steps / 2) if self.trial.is_constant else learning_rate
+    def _sampled(self, trial: Trial, model: str, number: int) -> tuple[list[Any], dict[str, Any]]:
+        evaluator, task, begin = self._evaluator, self._task, time.monotonic()
+        order = np.random.default_rng(trial.seed).permutation(len(self._prompts))
+        own = [self._prompts[i] for i in order[number * trial.num_prompts :][: trial.num_prompts]]
+        sampling = SamplingOptions(
+            max_tokens=task.max_tokens, num_candidates=trial.num_candidates, temperature=1.0, top_k=0
         )
-        for average, weight in zip(self.average, self.weights, strict=False):
-            average.lerp_(weight.detach(), 1 / self.trial.average_steps)
-        return norm
-
-
-def _trained(
-    trial: Trial, task: tasks.Task, prompts: list[Any], evaluator: Evaluator, scratch: Path
-) -> tuple[str, dict[str, Any]]:
-    """The model's directory, and the seconds and the distinct candidates of the rounds."""
-    settings = {"per": trial.per, "weighted": trial.weighted} if trial.loss == "dpo_nll" else {}
-    options = TrainOptions(
-        loss={"kind": f"{_PLUGINS}:{trial.loss}", **settings},
-        batch_size=trial.batch_size,
-        learning_rate=trial.rate,
-        precision="float32",
-        stay_close=trial.stay_close,
-    )
-    job, backend = TrainJob(options, task.model, scratch / "groups.arrow", scratch, seed=1), _Backend()
-    backend.start(job, trial)
-    ordinary = evaluator.start_responses("train") if trial.stay_close else []
-    shared = {name: getattr(trial, name) for name in ("num_candidates", "temperature", "top_k")}
-    sampling, model, begin = (
-        SamplingOptions(max_tokens=task.max_tokens, **shared),
-        task.model,
-        time.monotonic(),
-    )
-    for number in range(_NUM_ROUNDS):
-        own, rng = (
-            prompts[number * trial.num_prompts :][: trial.num_prompts],
-            np.random.default_rng([1, number]),
-        )
-        older = str(scratch / str(number - 2)) if number > 1 else task.model
-        sampled = evaluator.generate(older if trial.is_stale else model, own, sampling, 100 + number)
-        groups = [
-            _group(trial, prompt.prompt_id, ids, made, evaluator.rewards(task.reward, prompt, made), rng)
-            for prompt, (ids, made) in zip(own, sampled, strict=True)
+        known = {} if number else self._first_samples
+        if (key := (trial.seed, trial.num_prompts, trial.num_candidates)) not in known:
+            known[key] = (
+                evaluator.generate(model, own, sampling, 100 * trial.seed + number),
+                time.monotonic() - begin,
+            )
+        (sampled, seconds), rng = known[key], np.random.default_rng([trial.seed, number])
+        rewards = [
+            evaluator.rewards(task.reward, each, made) for each, (_, made) in zip(own, sampled, strict=True)
         ]
-        groups = sorted(filter(None, groups), key=lambda group: -np.ptp(group.rewards))
-        write_groups(job.groups_path, groups[: int(trial.top_fraction * trial.num_prompts)])
-        steps, first = Steps(job, GroupFile(job.groups_path), backend), backend.num_steps
-        steps.ordinary = ordinary[first:] + ordinary[:first]
-        if not (number and trial.keeps_optimizer):
-            backend.new_optimizer()
-        for step, plan in steps.plans(0):
-            steps.run(step, plan)
-        for weight, average in zip(
-            backend.weights, backend.average * (number == _NUM_ROUNDS - 1), strict=False
-        ):
-            weight.data.copy_(average)
-        backend.save_model(scratch / str(number), task.model)
-        model = str(scratch / str(number))
-    distinct = np.mean([len(set(made.responses)) for _, made in sampled])
-    return model, {"seconds": round(time.monotonic() - begin), "distinct": round(distinct, 1)}
+        groups = [
+            ("", _group(trial, prompt.prompt_id, ids, made, scores, rng))
+            for prompt, (ids, made), scores in zip(own, sampled, rewards, strict=True)
+        ]
+        return groups, {
+            "reward": round(float(np.mean(rewards)), 3),
+            "distinct": round(float(np.mean([len(set(made.responses)) for _, made in sampled])), 1),
+            "sampling_seconds": round(seconds),
+        }
 
 
 def _group(
     trial: Trial, name: str, prompt: Any, made: Generation, rewards: Any, rng: np.random.Generator
-) -> TrainingGroup | None:
-    """A prompt's responses with their advantages; None if they tie."""
-    candidates = np.arange(len(rewards))
-    if trial.responses == "rso":
+) -> TrainingGroup:
+    """A prompt's paired responses."""
+    accepted = np.arange(len(rewards))
+    if trial.pairs == "rso":
         rule = RejectionSampling(RejectionSampling.Config(beta=1.0, num_accepted=8))
-        candidates = rule.select(
-            in_own_betas(rewards[None], 0.1), rng.integers(2**60, size=1, dtype=np.uint64)
-        ).accepted
-    order = candidates[np.lexsort((rng.random(len(candidates)), rewards[candidates]))]
-    if rewards[order[-1]] == rewards[order[0]]:
-        return None
-    pairs = [(order[-1], order[0])]
-    kept = candidates if trial.responses == "all" else np.unique(pairs)
+        seeds = rng.integers(2**60, size=1, dtype=np.uint64)
+        accepted = rule.select(in_own_betas(rewards[None], 0.1), seeds).accepted
+    own = rewards[accepted]
+    is_pair = own[:, None] > own
+    if trial.pairs != "all":
+        is_pair &= (own == own.max())[:, None] & (own == own.min())
+    pairs = accepted[np.argwhere(is_pair)][: None if trial.pairs in ("all", "ties") else 1]
+    kept = np.unique(pairs)
     return TrainingGroup(
         prompt_id=name,
         prompt_token_ids=prompt,
         response_token_ids=tuple(made.token_ids[i] for i in kept),
-        rewards=(rewards[kept] - rewards[kept].mean()) / (1 if trial.loss == "dpo_nll" else rewards.std()),
+        rewards=rewards[kept],
         ref_logprobs=made.logprobs[kept],
         pairs=np.searchsorted(kept, pairs),
-        sampler_logprobs=np.concatenate([made.token_logprobs[i] for i in kept]),
     )

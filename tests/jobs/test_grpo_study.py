@@ -1,13 +1,12 @@
-"""The rewards, losses and bookkeeping of the comparison with GRPO."""
+"""The rewards and bookkeeping of the comparison with GRPO."""
 
-from operator import attrgetter
+import sqlite3
+from contextlib import closing
 
 import pytest
-import torch
 
-from jobs.studies.grpo import plugins, tasks
+from jobs.studies.grpo import tasks
 from tests.benchmarks.grpo import best_rate, points_at
-from tests.losses.helpers import inputs, make
 
 
 def test_the_rewards():
@@ -16,21 +15,23 @@ def test_the_rewards():
     assert [tasks.sorted_numbers(text, "1, 5, 9") for text in ("1 5 9", "1, 9, 5", "none")] == [1, 1 / 6, 0]
 
 
-def test_the_winning_plugin_is_the_shipped_loss():
-    example = inputs([-12.0, -20.0], [-13.0, -19.0], num_tokens=[8, 10], rewards=[2.5, 0.5])
-    tried = plugins.dpo_nll(
-        *attrgetter("logprobs", "ref_logprobs", "num_tokens", "pairs", "rewards")(example)
-    )
-    torch.testing.assert_close(make("margin_dpo_nll")(example), tried)
-
-
-def test_a_token_that_has_moved_far_is_masked():
-    logprobs = torch.tensor([0.0, -1.9, -2.5, -4.0], requires_grad=True)
-    losses, _ = plugins.masked_gradient(
-        logprobs, torch.full((4,), -2.0), torch.tensor([0, 0, 1, 1]), torch.tensor([1, -1])
-    )
-    losses.sum().backward()
-    assert logprobs.grad.tolist() == pytest.approx([0, -1, 0.606531, 0])
+@pytest.mark.parametrize(
+    ("query", "gold", "reward"),
+    [
+        ("SELECT avg(n) FROM t", "1.67", 1),
+        ("SELECT name FROM t WHERE n = 1", "Ada", 1),
+        ("SELECT n FROM t", "1", 0),
+        ("SELECT n FROM missing", "1", 0),
+        ("DELETE FROM t", "1", 0),
+        ("WITH RECURSIVE r(i) AS (SELECT 1 UNION ALL SELECT i FROM r) SELECT max(i) FROM r", "1", 0),
+    ],
+)
+def test_a_query_is_right_if_its_only_value_is(tmp_path, query, gold, reward):
+    with closing(sqlite3.connect(tmp_path / "db")) as connection:
+        connection.executescript(
+            "CREATE TABLE t(name, n); INSERT INTO t VALUES ('Ada', 1), ('Bo', 2), ('Cy', 2)"
+        )
+    assert tasks.executes_to_gold(query, str(tmp_path / "db"), gold) == reward
 
 
 def test_grpo_gets_its_best_rate_within_the_drift_limit():

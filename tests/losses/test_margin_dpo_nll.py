@@ -20,7 +20,7 @@ from tests.losses.helpers import inputs, make, value_and_gradient
 from tests.losses.test_sft_dpo import configured
 from tests.readme import block
 
-RECIPE = (8, 1.0, 0, "all", "best_worst", "margin_dpo_nll", "auto", 1, "auto")
+RECIPE = (8, 1.0, 0, "all", "best_worst", "margin_dpo_nll", "adaptive", 1, "auto")
 
 
 def recipe_of(config):
@@ -36,6 +36,16 @@ def test_golden_values(rewards, weight):
     slope = 0.3 / (1 + math.exp(0.6))
     assert float(value.sum()) == pytest.approx(weight * (math.log1p(math.exp(-0.6)) + 12 / 8))
     assert gradient.tolist() == pytest.approx([-weight * (slope + 1 / 8), weight * slope])
+
+
+@pytest.mark.parametrize("length", [20, 200, 2000])
+def test_the_two_terms_keep_their_balance_at_any_length(length):
+    """Each token of a response gets the derivative in the response's log-probability."""
+    example = inputs([-0.4 * length] * 2, [-0.4 * length] * 2, num_tokens=[length] * 2)
+    _, (of_chosen, of_rejected) = value_and_gradient(make("margin_dpo_nll"), example)
+    assert float(of_rejected) == pytest.approx(0.15) and float(-of_chosen - of_rejected) == pytest.approx(
+        0.05
+    )
 
 
 def group(name, margin, offset=0.0):

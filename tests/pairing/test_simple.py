@@ -142,3 +142,9 @@ def test_below_mean_is_one_pair_or_none() -> None:
 def test_delta_prefers_the_first_models_answers_whatever_their_rewards() -> None:
     assert pairs("delta", range(6), [0.0, 0, 0, 9, 9, 9]) == [[0, 3], [1, 4], [2, 5]]
     assert pairs("delta", range(2), []) == [[0, 1]]  # nothing was scored
+
+
+def test_best_worst_may_pair_all_tied_responses() -> None:
+    assert pairs("best_worst", range(5), [1, 0, 0.5, 1, 0], tied="all") == [[0, 1], [0, 4], [3, 1], [3, 4]]
+    assert pairs("best_worst", range(3), [0.2, 0.9, 0.5], tied="all") == [[1, 0]]
+    assert len(pairs("best_worst", range(64), [1, 0] * 32, tied="all")) == 64

@@ -158,7 +158,7 @@ def test_which_settings_search(options, searches) -> None:
 
 @pytest.mark.parametrize("rate", [[], [1e-5, 0], "Auto", -1, float("nan")])
 def test_a_wrong_rate_gets_one_message(rate) -> None:
-    with pytest.raises(ValidationError, match="a list of such numbers, or auto") as error:
+    with pytest.raises(ValidationError, match="a list of such numbers, auto or adaptive") as error:
         TrainOptions(learning_rate=rate)
     assert error.value.error_count() == 1
 

@@ -28,7 +28,7 @@ reference: {precision: 4bit}
 train:
   loss: {kind: margin_dpo_nll}    # DPO with an NLL term, on the half of the prompts with the largest reward margins
   adapter: {kind: lora, rank: 16, base: 4bit}
-  learning_rate: auto             # begins at a guess for the model's size, and follows each round's result
+  learning_rate: adaptive         # measures how far its steps move the model, and follows each round's result
   batch_size: 8
   stay_close: 1                   # a KL term on ordinary prompts
 

@@ -28,7 +28,7 @@ reference: {source: sampler}
 # zero_stage, gradient_checkpointing and micro_batch_tokens are chosen from the GPUs' memory.
 train:
   loss: {kind: margin_dpo_nll}    # DPO with an NLL term, on the half of the prompts with the largest reward margins
-  learning_rate: auto             # begins at a guess for the model's size, and follows each round's result
+  learning_rate: adaptive         # measures how far its steps move the model, and follows each round's result
   batch_size: 64                  # prompts per optimizer step
   stay_close: 1                   # a KL term on ordinary prompts
 

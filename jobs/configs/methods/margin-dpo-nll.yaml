@@ -4,5 +4,5 @@ extends: ../sentiment.yaml
 name: margin-dpo-nll
 sample: {num_candidates: 8, temperature: 1.0, top_k: 0}
 select: {kind: all}
-pair: {kind: best_worst}
+pair: {kind: best_worst, tied: all}
 train: {loss: {kind: margin_dpo_nll}}

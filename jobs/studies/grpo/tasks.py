@@ -1,18 +1,23 @@
-"""The three tasks: their prompt files, rewards and judges. python -m jobs.studies.grpo.tasks DATA DIRECTORY"""
+"""The tasks: their prompt files, rewards and judges. python -m jobs.studies.grpo.tasks DATA DIRECTORY"""
 
 from __future__ import annotations
 
 import gzip
 import json
+import math
 import re
+import sqlite3
 import sys
 from collections import Counter
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SPLITS = ("train", "validation", "test")
+NUM_SFT_ROWS = 150
+_SQL_STEPS = 10**7
 _HERE = "jobs.studies.grpo.tasks"
 
 
@@ -31,6 +36,21 @@ def sorted_numbers(response: str, gold: str) -> float:
     ours, theirs = re.findall(r"\d+", response), re.findall(r"\d+", gold)
     placed = sum(a == b for a, b in zip(ours, theirs, strict=False)) / max(len(ours), len(theirs))
     return (placed + (ours == theirs)) / 2
+
+
+def executes_to_gold(response: str, database: str, gold: str) -> float:
+    """1 if the query returns one value, and that is the gold query's."""
+    with closing(sqlite3.connect(f"file:{database}?mode=ro", uri=True)) as connection:
+        connection.setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)
+        connection.set_progress_handler(lambda: 1, _SQL_STEPS)
+        try:
+            ((value,),) = connection.execute(response).fetchmany(2)
+        except (sqlite3.Error, ValueError):
+            return 0.0
+    try:
+        return float(math.isclose(float(value), float(gold), abs_tol=0.006))
+    except (TypeError, ValueError):
+        return float(str(value).strip() == gold.strip())
 
 
 def _function(name: str) -> dict[str, Any]:
@@ -61,6 +81,14 @@ TASKS = {
     "sort_numbers": Task(
         _function(f"{_HERE}:sorted_numbers"), _function(f"{_HERE}:sorted_numbers"), 32, 45, 36
     ),
+    "spider": Task(
+        _function(f"{_HERE}:executes_to_gold"),
+        _function(f"{_HERE}:executes_to_gold"),
+        64,
+        60,
+        32,
+        "spider/runs/sft/03-train/model",
+    ),
     "webnlg": Task(
         {
             "kind": "classifier",
@@ -79,25 +107,53 @@ TASKS = {
 }
 
 
-def _rows(data: Path, task: str, split: str) -> list[dict[str, Any]]:
-    name = (
-        f"rewards/{task}-{split}" if TASKS[task].is_chat else f"webnlg/study-{split.replace('train', 'rso')}"
-    )
-    with gzip.open(data / f"{name}.jsonl.gz", "rt", encoding="utf-8") as lines:
-        rows = [json.loads(line) for line in lines]
-    if TASKS[task].is_chat:
-        return [
-            {"messages": [{"role": "user", "content": row["prompt"]}], "gold": row["target"]} for row in rows
-        ]
-    return [{key: row[key] for key in ("prompt", "references", "triples")} for row in rows]
+def _read(path: Path) -> list[dict[str, Any]]:
+    with gzip.open(f"{path}.jsonl.gz", "rt", encoding="utf-8") as lines:
+        return [json.loads(line) for line in lines]
+
+
+def _asked(question: str, **columns: str) -> dict[str, Any]:
+    return {"messages": [{"role": "user", "content": question}], **columns}
+
+
+def _spider(data: Path, directory: Path) -> dict[str, list[dict[str, Any]]]:
+    """Plain text-to-SQL. The first training rows have their queries, for SFT, and the reward never sees them."""
+    databases = directory.absolute() / "databases"
+    databases.mkdir(exist_ok=True)
+    for row in _read(data / "tools/spider-databases"):
+        if not (path := databases / row["db"]).exists():
+            with closing(sqlite3.connect(":memory:")) as memory, closing(sqlite3.connect(path)) as file:
+                memory.executescript(row["dump"])
+                memory.backup(file)
+
+    def question(row: dict[str, Any]) -> str:
+        return row["prompt"].rpartition("\n")[0] + "\nWrite one SQLite query."
+
+    rows = {split: _read(data / f"tools/spider-{split}") for split in SPLITS}
+    answered, rows["train"] = rows["train"][:NUM_SFT_ROWS], rows["train"][NUM_SFT_ROWS:]
+    return {"sft": [_asked(question(row), target=row["gold_sql"]) for row in answered]} | {
+        split: [_asked(question(row), gold=row["target"], database=str(databases / row["db"])) for row in own]
+        for split, own in rows.items()
+    }
+
+
+def _splits(data: Path, task: str, directory: Path) -> dict[str, list[dict[str, Any]]]:
+    if task == "spider":
+        return _spider(data, directory)
+    if task == "webnlg":
+        rows = {split: _read(data / f"webnlg/study-{split.replace('train', 'rso')}") for split in SPLITS}
+        columns = ("prompt", "references", "triples")
+        return {split: [{key: row[key] for key in columns} for row in own] for split, own in rows.items()}
+    rows = {split: _read(data / f"rewards/{task}-{split}") for split in SPLITS}
+    return {split: [_asked(row["prompt"], gold=row["target"]) for row in own] for split, own in rows.items()}
 
 
 def write(data: Path, directory: Path) -> None:
     """Each task's splits, as `TASK/SPLIT.jsonl`."""
     for task in TASKS:
         (directory / task).mkdir(parents=True, exist_ok=True)
-        for split in SPLITS:
-            text = "".join(json.dumps(row) + "\n" for row in _rows(data, task, split))
+        for split, rows in _splits(data, task, directory / task).items():
+            text = "".join(json.dumps(row) + "\n" for row in rows)
             (directory / task / f"{split}.jsonl").write_text(text, encoding="utf-8")
 
 

@@ -59,8 +59,9 @@ def describe_search(plan: Plan) -> str:
         return ""
     options, rows, size = config.train, stage_rows(plan, train), model_size(config.model)
     steps = search_steps(plan)
-    trainings = ("" if options.rates else "up to ") + count(planned_models(options, steps)[0], "training")
-    if not options.rates and rows and size:
+    is_auto = options.learning_rate == "auto"
+    trainings = ("up to " if is_auto else "") + count(planned_models(options, steps)[0], "training")
+    if is_auto and rows and size:
         trainings += f", beginning near {rate_text(first_rate(options, size.parameters, steps))}"
     line = f"Learning rate search: {trainings}, on the same samples and scores."
     validating = stage_rows(plan, plan.stages["valid-sample-sft"])

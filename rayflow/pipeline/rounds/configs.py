@@ -23,6 +23,7 @@ from rayflow.pipeline.stages.base import Step
 from rayflow.pipeline.stages.reference import ReferenceStage
 from rayflow.pipeline.stages.train import TrainStage
 from rayflow.storage.artifact import differences
+from rayflow.training.options import ADAPTIVE
 
 Config = TypeVar("Config", bound=RunConfig)
 
@@ -60,18 +61,23 @@ def loop_config(config: RunConfig, history: History) -> RunConfig:
         if not asks_for_search:
             evaluate = evaluate.model_copy(update={"limits": config.limits})
             choose = train.choose.model_copy(update={"limits": None}) if train.validates_checkpoints else None
-            rate = train.rates[0] if train.rates else train.choose.first_rate or "auto"
-            train = train.model_copy(update={"choose": choose, "learning_rate": rate})
+            # An override may give a round a teacher.
+            is_adaptive = train.is_adaptive or (config.trains_on_own_samples and not config.rounds.overrides)
+            unnamed = train.choose.first_rate or (ADAPTIVE if is_adaptive else "auto")
+            train = train.model_copy(update={"choose": choose, "learning_rate": (*train.rates, unnamed)[0]})
     return config.model_copy(update={"prompts": prompts, "evaluate": evaluate, "train": train})
 
 
 def chosen_config(config: RunConfig, round_: Round, model: str) -> RunConfig:
     """The configuration of a round with the settings that the loop chose. `config` is from `loop_config`."""
     train = config.train
+    weight = train.stay_close if round_.stay_close is None else round_.stay_close
     if train.searches:
         config = starting_at(config, round_.learning_rate)
+    elif round_.target_kl:
+        train = train.model_copy(update={"target_kl": round_.target_kl, "stay_close": weight})
+        config = config.model_copy(update={"train": train})
     elif round_.learning_rate and (round_.number > 1 or not train.rates):
-        weight = train.stay_close if round_.stay_close is None else round_.stay_close
         train = train.model_copy(update={"learning_rate": round_.learning_rate, "stay_close": weight})
         config = config.model_copy(update={"train": train})
     if round_.train_size or round_.train_range:
@@ -231,6 +237,8 @@ def _later(config: RunConfig, number: int, model: str) -> dict[str, Any]:
             for each, own in zip(sample.sources, sample.resolved_sources, strict=True)
         )
         sample = sample.model_copy(update={"sources": tuple(sources)})
+    if config.train.is_adaptive and not rounds.resample:  # the first model's samples are no teacher's
+        settings["train"] = config.train.model_copy(update={"learning_rate": ADAPTIVE})
     reference = config.reference.model or (model if rounds.reference == "previous" else first)
     baseline = config.evaluate.baseline_model or first
     return settings | {

@@ -15,9 +15,9 @@ from rayflow.config import RunConfig
 from rayflow.core.formatting import count, reward
 from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.verdict import Comparison, Outcome, losses_of, model_verdict
-from rayflow.pipeline.rounds.history import REWARD, START, History, Result, Round, Stop
+from rayflow.pipeline.rounds.history import REWARD, START, History, Result, Round, Scores, Stop
 from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT
-from rayflow.training.tuning import next_tuning
+from rayflow.training.tuning import TARGET_GROWTH, next_target, next_tuning
 
 _MIN_GAIN = 0.02
 """Of the gain so far. Without it, a reward that creeps up by rounding errors would never end the job."""
@@ -25,7 +25,13 @@ _FALL_CONFIDENCE = 0.999
 """A second opinion is compared with its highest value in every round. At 95%, chance would end most long jobs."""
 _OPINION_MARGIN = 1.5
 """Standard errors by which the best model's first second opinion may be below its highest value."""
-_TREND_ROUNDS = 3
+_FALL_MARGIN, _FALL_ROUNDS = 1.5, 3
+"""Standard errors and rounds: how far and how long a model that is continued may be below the start."""
+_MAX_RETRIES = 3
+"""Harmful rounds since the last gain that use up no patience. Each halves the rate, which ends at an eighth."""
+_TREND_ROUNDS, _TREND_PROMPTS = 3, 1000
+_TREND_MARGIN = 1.0
+"""Standard errors by which the candidates' reward must rise."""
 _EMPTY_ROUNDS = 2
 """With `prompts_per_round`, one round's prompts may lack a signal that the next round's have."""
 
@@ -35,6 +41,7 @@ def judged(
     against_best: Comparison | None,
     against_peaks: Sequence[Comparison] = (),
     broken: Mapping[str, str] | None = None,
+    fall: str = "",
 ) -> Result:
     """A measured round, with the decision on its model.
 
@@ -43,6 +50,7 @@ def judged(
         against_best: under the training reward, with the best model so far; None if there is nothing to compare.
         against_peaks: under each second opinion, with the model that this opinion has rated highest.
         broken: the limits that it breaks, and other damage, by name.
+        fall: see `lasting_fall`.
     """
     broken = dict(broken or {})
     harm = [f"It breaks {name}: {text}." for name, text in broken.items()]
@@ -51,6 +59,8 @@ def judged(
     verdict = model_verdict([against_best], {})
     if verdict.outcome == Outcome.WORSE:
         harm.append(f"Compared with the best model so far: {' '.join(losses_of(against_best).values())}")
+    elif fall:
+        harm.append(fall)
     gain, fallen = against_best.gains.sum(), ""
     for opinion in against_peaks:
         strict = replace(opinion, confidence=_FALL_CONFIDENCE)
@@ -67,7 +77,7 @@ def judged(
         is_best = holds and (gain > 0 or (gain == 0 and gains.sum() > 0))
     failed = [*map(str, verdict.reasons), *broken]
     if harm and verdict.outcome != Outcome.WORSE and not broken:
-        failed.append(Rule.OPINION_LOSS)
+        failed.append(Rule.MEAN_LOSS if fall else Rule.OPINION_LOSS)
     return replace(
         result,
         is_best=bool(is_best),
@@ -76,6 +86,23 @@ def judged(
         failed=failed,
         fallen_opinion=fallen,
     )
+
+
+def lasting_fall(history: History, start: int, against_start: Comparison) -> str:
+    """A sentence if a round that continued `start` is too far or too long below the starting model; else "".
+
+    A significance test would let a damaged model go on for many rounds. Going back costs little if it was only chance.
+    """
+    gains = against_start.gains
+    if gains.sum() >= 0:
+        return ""
+    if gains.sum() < -_FALL_MARGIN * gains.std() * math.sqrt(len(gains)):
+        return "It is probably worse than the starting model."
+    for _ in range(_FALL_ROUNDS - 1):
+        if start == START or (history.gain_of(start) or 0.0) >= 0:
+            return ""
+        start = history.rounds[start - 1].start
+    return f"The model has been below the start for {_FALL_ROUNDS} rounds."
 
 
 def peak_of(history: History, opinion: str) -> int:
@@ -98,7 +125,7 @@ def next_round(config: RunConfig, history: History) -> Round:
     """The start and the training settings of the round after the finished ones."""
     results = history.results
     round_ = Round(number=len(results) + 1, start=next_start(history))
-    trained = [number for number, result in results.items() if result.learning_rate]
+    trained = [number for number, result in results.items() if result.learning_rate or result.target_kl]
     if not trained:
         return replace(round_, learning_rate=history.rounds[0].learning_rate if results else None)
     record, last = history.rounds[trained[-1] - 1], results[trained[-1]]
@@ -108,6 +135,12 @@ def next_round(config: RunConfig, history: History) -> Round:
         return round_
     start_drift = 0.0 if record.start == START else results[record.start].kept_drift or 0.0
     tuning = next_tuning(last, last.num_rows, config.train.stay_close, config.limits.max_drift, start_drift)
+    if config.train.is_adaptive:
+        # It gained, and its excess is removed. The nights' cut would stall a job that has only touched the limit.
+        factor = max(tuning.rate_factor, last.scale) if last.is_best else tuning.rate_factor
+        usual, is_compared = config.train.target_kl, last.best_reward is not None
+        target = next_target(last, factor, usual, usual * (TARGET_GROWTH if is_compared else 1))
+        return replace(round_, target_kl=target, stay_close=tuning.stay_close if history.is_auto else None)
     rate = tuning.learning_rate
     assert rate is not None
     if last.is_best and last.scale < 1:
@@ -167,7 +200,9 @@ def why_stop(config: RunConfig, history: History, prompts: str, limits: str) -> 
         )
     if num != "auto":
         return Stop("num", f"All {count(num, 'round')} are done.") if len(finished) >= num else None
-    if min(len(results), rounds_without_gain(history)) < patience or _is_rising(history, results[:patience]):
+    if min(len(results), rounds_without_gain(history)) < patience:
+        return None
+    if _is_rising(history, results[:patience]) or _candidates_improve(history, patience):
         return None
     if any(each.scale < 1 or "max_drift" in each.failed for each in results[:patience]):
         return Stop(
@@ -194,17 +229,50 @@ def _is_rising(history: History, latest_first: Sequence[Result]) -> bool:
     return rise > _MIN_GAIN * (history.gain_of(history.best) or 0.0) > 0
 
 
+def _candidates_improve(history: History, patience: int) -> bool:
+    """Whether the training samples' reward has an upward trend, along the models that the last round has continued.
+
+    Each round draws new prompts. So their errors average out, while those of the validation prompts stay.
+    """
+    number, sampled = len(history.results), list[Scores]()
+    if next_start(history) != number:  # the trend up to the best model is no news
+        return False
+    while number != START and not _is_enough(sampled, patience):
+        if (scores := history.results[number].sampled) is None or history.rounds[
+            number - 1
+        ].has_former_reward:
+            break
+        sampled.insert(0, scores)
+        number = history.rounds[number - 1].start
+    if len(sampled) < _TREND_ROUNDS:
+        return False
+    places = range(len(sampled))
+    slope = statistics.linear_regression(places, [each.rewards[REWARD] for each in sampled]).slope
+    error = statistics.fmean(each.errors[REWARD] for each in sampled)
+    noise = error / math.sqrt(statistics.pvariance(places) * len(sampled))
+    least = _MIN_GAIN * (history.gain_of(history.best) or 0.0) / len(sampled)
+    return slope > max(_TREND_MARGIN * noise, least)
+
+
+def _is_enough(sampled: Sequence[Scores], patience: int) -> bool:
+    """Small rounds need a longer look back, to see a trend at all."""
+    has_prompts = sum(each.num_prompts for each in sampled) >= _TREND_PROMPTS
+    return len(sampled) >= (patience if has_prompts else 2 * patience)
+
+
 def rounds_without_gain(history: History) -> int:
-    """How many rounds have followed the last one that raised the validation reward."""
+    """How many rounds have followed the last one that raised the validation reward, besides the retries after harm."""
     start = level = history.start.rewards.get(REWARD, 0.0)
-    since, validation = 0, None
+    since, retries, validation = 0, 0, None
     for number, result in history.results.items():
         if history.rounds[number - 1].validation != validation and result.best_reward is not None:
             validation, level = history.rounds[number - 1].validation, result.best_reward
             start = history.start_of(number).rewards.get(REWARD, 0.0)
         mean = result.scores.rewards.get(REWARD, -math.inf)
         if not result.harm and mean > level + _MIN_GAIN * (level - start):
-            level, since = mean, 0
+            level, since, retries = mean, 0, 0
+        elif result.harm and retries < _MAX_RETRIES:
+            retries += 1
         else:
             since += 1
     return since

@@ -57,6 +57,8 @@ class Result:
         failed: the names of the verdict's rules and limits that speak against it.
         fallen_opinion: the second opinion that has clearly fallen while the reward rose.
         untrained: why it has no model; "" if it has one.
+        target_kl: None unless its learning rate was adaptive.
+        sampled: the mean reward of its candidates, with its standard error. It measures the model that it began with.
         drift: from before the update was multiplied by `scale`. `kept_drift` is from afterwards.
         num_rows: the prompts that it trained on.
         distinct: the mean number of different responses among a training prompt's `num_candidates`.
@@ -74,6 +76,8 @@ class Result:
     fallen_opinion: str = ""
     untrained: str = ""
     learning_rate: float = 0.0
+    target_kl: float | None = None
+    sampled: Scores | None = None
     stay_close: float = 0.0
     drift: float | None = None
     kept_drift: float | None = None
@@ -99,7 +103,7 @@ class Round:
 
     Attributes:
         start: the round whose model it continues.
-        train_size, learning_rate, stay_close: None leaves the job's setting.
+        train_size, learning_rate, target_kl, stay_close: None leaves the job's setting.
         train_range: the rows that it has in place of a draw.
         prompts, limits: fingerprints of the training dataset and of the limits. A change lets a finished job continue.
         has_former_reward: it trained under a reward that has been replaced since.
@@ -113,6 +117,7 @@ class Round:
     train_size: int | None = None
     train_range: tuple[int, int] | None = field(default=None, compare=False)
     learning_rate: float | None = None
+    target_kl: float | None = None
     stay_close: float | None = None
     prompts: str = field(default="", compare=False)
     limits: str = field(default="", compare=False)
@@ -276,7 +281,11 @@ def read_history(root: Place) -> History | None:
 def _round(data: dict[str, Any]) -> Round:
     span, result = data["train_range"], data["result"]
     if result is not None:
-        scores = {key: Scores(**result[key]) for key in ("scores", "start") if result.get(key) is not None}
+        scores = {
+            key: Scores(**result[key])
+            for key in ("scores", "start", "sampled")
+            if result.get(key) is not None
+        }
         result = Result(**result | scores)
     validation = data.get("validation") and Validation(**data["validation"])
     return Round(**data | {"train_range": span and tuple(span), "validation": validation, "result": result})

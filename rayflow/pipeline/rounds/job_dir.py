@@ -77,7 +77,7 @@ class JobDir:
     def checked_plans(self) -> list[Plan]:
         """Those of `checked_rounds`, with the evaluation."""
         first, common = self._planned(History(is_auto=self.history.is_auto)), self.common
-        if not (common.train.rates or common.train.searches):
+        if common.train.learning_rate == "auto" and not common.train.searches:
             train = common.train.model_copy(update={"learning_rate": first.learning_rate})
             common = common.model_copy(update={"train": train})
         plans = [self._plan_of(*each) for each in enumerate(checked_rounds(common), start=1)]
@@ -114,7 +114,7 @@ class JobDir:
         common, round_ = self.common, next_round(self.common, history)
         round_ = replace(round_, train_size=common.rounds.prompts_per_round)
         train = common.train
-        if round_.number == 1 and not (train.rates or train.searches):
+        if round_.number == 1 and train.learning_rate == "auto" and not train.searches:
             prompts = num_usable(common, common.rounds.prompts_per_round or sys.maxsize)
             steps = math.ceil(prompts / train.batch_size) * train.num_epochs
             size = model_size(common.model) or model_size(fetched(common.model))
@@ -218,6 +218,8 @@ class JobDir:
             begun = history.rounds[round_.number - 1]
             if begun.train_range:
                 round_ = replace(round_, train_size=None, train_range=begun.train_range)
+            if begun.learning_rate and self.common.train.is_adaptive:  # its samples are kept
+                round_ = replace(round_, learning_rate=begun.learning_rate, target_kl=None)
             if begun == round_ or history.is_sequence:
                 round_ = replace(round_, prompts=begun.prompts or round_.prompts)
             else:

@@ -9,12 +9,13 @@ from itertools import islice
 import numpy as np
 
 from rayflow.config import RunConfig
+from rayflow.core.rows import Scores as CandidateScores
 from rayflow.core.rows import Texts
 from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.verdict import Comparison
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.held_out import BEST_RESULT, ROUND_RESULT
-from rayflow.pipeline.rounds.decisions import judged, peak_of
+from rayflow.pipeline.rounds.decisions import judged, lasting_fall, peak_of
 from rayflow.pipeline.rounds.history import REWARD, START, History, Result, Round, Scores
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.drift import drift_of
@@ -24,6 +25,7 @@ from rayflow.pipeline.verdict.comparison import comparison_of, policy_side, seen
 from rayflow.pipeline.verdict.decide import Evidence, decide
 from rayflow.pipeline.verdict.of_plan import verdict_of
 from rayflow.storage.artifact import each_shard
+from rayflow.training.metrics import trained_rate
 from rayflow.training.search import winner
 
 _DIVERSITY_PROMPTS = 256
@@ -73,7 +75,8 @@ def measure(
         beats_start=verdict.better is not False and not plan.is_untrained,
     )
     peaks = filter(None, (against(peak_of(history, name), name) for name in opinions))
-    result = judged(result, against(history.best, REWARD) if stages else None, list(peaks), broken)
+    fall = lasting_fall(history, round_.start, against_start[REWARD]) if against_start else ""
+    result = judged(result, against(history.best, REWARD) if stages else None, list(peaks), broken, fall)
     if plan.is_untrained:  # a search has kept the starting model
         result = replace(result, is_best=False)
     return result, history.start if round_.validation else start
@@ -118,7 +121,10 @@ def _figures(plan: Plan) -> Result:
     responses = _first_candidates(plan)
     measuring = (plan.artifacts[name] for name in plan.dependents(["train"])[1:])
     return Result(
-        learning_rate=(winner(candidates).learning_rate or 0.0) if candidates else config.train.rates[0],
+        learning_rate=(winner(candidates).learning_rate if candidates else trained_rate(config.train, extra))
+        or 0.0,
+        target_kl=config.train.target_kl if config.train.is_adaptive else None,
+        sampled=_sampled_scores(plan),
         stay_close=config.train.stay_close,
         drift=extra.get("unscaled_drift", drift and drift.kl),
         kept_drift=drift.kl if drift else None,
@@ -129,6 +135,21 @@ def _figures(plan: Plan) -> Result:
         measuring_seconds=sum(each.manifest().seconds for each in measuring if each.committed)
         + extra.get("drift_seconds", 0.0),
     )
+
+
+def _sampled_scores(plan: Plan) -> Scores | None:
+    """None unless the policy's own candidates were scored."""
+    config = plan.config
+    assert isinstance(config, RunConfig)
+    if "score" not in plan.artifacts or not config.trains_on_own_samples:
+        return None
+    sources = [plan.artifacts["score"]]
+    rows = (row for index in each_shard(sources) for row in read_rows(sources, index, CandidateScores))
+    means = np.array([row.rewards.mean() for row in rows if len(row.rewards)])
+    if not len(means):
+        return None
+    error = float(means.std() / np.sqrt(len(means)))
+    return Scores(rewards={REWARD: float(means.mean())}, errors={REWARD: error}, num_prompts=len(means))
 
 
 def _first_candidates(plan: Plan) -> list[Sequence[str]]:

@@ -12,13 +12,18 @@ from rayflow.pipeline.plan import committed_stage
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.rounds.history import Validation, round_name
 from rayflow.pipeline.stages.prompts import PromptStage, no_prompts
-from rayflow.pipeline.stages.set_aside import num_set_aside
+from rayflow.pipeline.stages.set_aside import FRACTION
 from rayflow.sources.files.locate import source_digest
 from rayflow.sources.holdout import position_of
 from rayflow.sources.read import read, split_keys
 
-_MIN_PROMPTS, _MIN_RESPONSES = 40, 160
+_MIN_PROMPTS, _MIN_RESPONSES = 128, 160
 """A validation is not cut below these sizes: on less, rounds would be chosen by chance."""
+
+
+def validation_size(prompts_per_round: int) -> int:
+    """The prompts on which rounds are compared, if the dataset can spare them."""
+    return max(_MIN_PROMPTS, prompts_per_round // 2)
 
 
 def planned_validation(config: RunConfig) -> Validation:
@@ -36,7 +41,7 @@ def planned_validation(config: RunConfig) -> Validation:
             train, len(failures), next((each.detail for each in failures if isinstance(each, Failure)), "")
         )
     per_round = config.rounds.prompts_per_round or len(positions)
-    size = max(_MIN_PROMPTS, per_round // 2)
+    size = validation_size(per_round)
     if config.evaluate.validation is not None:
         size = config.evaluate.validation.num_prompts
     border = lowest = None
@@ -44,7 +49,9 @@ def planned_validation(config: RunConfig) -> Validation:
         held_out = _positions(source)
         size, lowest = min(size, len(held_out)), _lowest(held_out, size)
     else:
-        size = min(size, len(positions) // 2 if config.evaluate.validation else num_set_aside(len(positions)))
+        size = min(
+            size, len(positions) // 2 if config.evaluate.validation else round(FRACTION * len(positions))
+        )
         border = positions[max(1, size) - 1]
         if border == positions[-1]:
             raise ConfigError(
@@ -71,7 +78,7 @@ def grown_validation(config: RunConfig, first: Validation) -> Validation:
     held_out = [each for each in _positions(source) if each >= (first.border or 0.0)]
     if not held_out:
         raise ConfigError(f"{source.name} has no prompt left to compare the rounds on. Add prompts.")
-    size = first.num_prompts if config.evaluate.validation else max(2 * _MIN_PROMPTS, first.num_prompts)
+    size = first.num_prompts if config.evaluate.validation else max(_MIN_PROMPTS, first.num_prompts)
     return replace(
         first,
         num_prompts=min(size, len(held_out)),

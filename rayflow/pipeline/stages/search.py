@@ -34,6 +34,8 @@ from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.files import read_json, replacing, write_json
 from rayflow.storage.paths import Place, delete, move
 from rayflow.training.memory import model_size
+from rayflow.training.metrics import trained_rate
+from rayflow.training.options import ADAPTIVE
 from rayflow.training.search import (
     DIVERGED,
     Candidate,
@@ -150,25 +152,31 @@ class SearchStage(TrainStage):
         from rayflow.training.averaging import write_average
 
         (rate, scale), folder, begin = point, context.artifact.folder, time.monotonic()
-        candidate, training = Candidate(learning_rate=rate, scale=scale), _training(folder, rate)
-        model = _model(folder, rate, scale)
+        candidate, training = Candidate(learning_rate=rate, scale=scale), self._training(folder, rate)
+        model = self._model(folder, rate, scale)
         if scale < 1 and not (model / CHECKSUMS).is_file():
             average = partial(write_average, self.model, training / "model", scale, model)
             context.runner.beside_trainers(average, context.console.print)
         elif scale == 1 and not (training / _TRAINED).exists():
             training.mkdir(parents=True, exist_ok=True)
             choose = self.options.choose if self.options.validates_checkpoints else None
-            options = self.options.model_copy(update={"learning_rate": rate, "choose": choose})
+            options = self.options.model_copy(update={"choose": choose})
+            options = options if options.is_adaptive else options.model_copy(update={"learning_rate": rate})
             tracked = replace(
                 context, on_step=lambda m: context.on_step(m | {"step": steps_done + m["step"]})
             )
             try:
                 result = self._train(tracked, replace(job, options=options, output_dir=training), num_steps)
             except DivergedError:
-                if self.options.rates and not self.options.validates:  # no other rate will ever be tried
+                is_named = self.options.learning_rate != "auto"
+                if is_named and not self.options.validates:  # no other rate will ever be tried
                     raise
                 return replace(candidate, broken={DIVERGED: "the loss or its gradient is not finite"})
             write_json(training / _TRAINED, result)
+        if self.options.is_adaptive:
+            candidate = replace(
+                candidate, learning_rate=trained_rate(self.options, read_json(training / _TRAINED))
+            )
         candidate = replace(candidate, training_seconds=time.monotonic() - begin)
         return self._measured(context, candidate, str(model), training / f"x{scale:g}")
 
@@ -215,7 +223,7 @@ class SearchStage(TrainStage):
     def _why_not_averaged(self, context: StageContext, rate: float) -> str:
         from rayflow.training.averaging import why_not_averaged
 
-        start, trained = self.model, _model(context.artifact.folder, rate, 1.0)
+        start, trained = self.model, self._model(context.artifact.folder, rate, 1.0)
         return context.runner.beside_trainers(
             lambda log: why_not_averaged(start, trained), context.console.print
         )
@@ -231,10 +239,10 @@ class SearchStage(TrainStage):
         rates = {next_rate, *(each.learning_rate for each in kept)}
         for each in candidates[1:]:
             assert each.learning_rate is not None
-            delete(_training(folder, each.learning_rate) / "checkpoints")
+            delete(self._training(folder, each.learning_rate) / "checkpoints")
             is_needed = each.scale == 1 and each.learning_rate in rates
             if each not in kept and not is_needed:
-                delete(_model(folder, each.learning_rate, each.scale), first=(CHECKSUMS,))
+                delete(self._model(folder, each.learning_rate, each.scale), first=(CHECKSUMS,))
 
     def _keep(self, context: StageContext, candidates: Sequence[Candidate]) -> dict[str, Any]:
         """Put the winner where a run's model is, and delete the others. Returns the result of its training."""
@@ -247,29 +255,28 @@ class SearchStage(TrainStage):
             if best.learning_rate is None:
                 context.runner.beside_trainers(lambda log: write_start(start, target), context.console.print)
             else:
-                move(_model(folder, best.learning_rate, best.scale), target, last=(CHECKSUMS,))
+                move(self._model(folder, best.learning_rate, best.scale), target, last=(CHECKSUMS,))
         self._delete_losers(folder, candidates, (), None)
         if best.learning_rate is None:
             return {"num_steps": 0, "last": {}}
-        training = _training(folder, best.learning_rate)
+        training = self._training(folder, best.learning_rate)
         with replacing(folder / "metrics.jsonl") as pending:
             pending.write_bytes((training / "metrics.jsonl").read_bytes())
         return read_json(training / _TRAINED)
+
+    def _training(self, folder: Place, rate: float) -> Place:
+        """An adaptive rate is known only after its training."""
+        return folder / "search" / (ADAPTIVE if self.options.is_adaptive else rate_text(rate))
+
+    def _model(self, folder: Place, rate: float, scale: float) -> Place:
+        training = self._training(folder, rate)
+        return (training if scale == 1 else training / f"x{scale:g}") / "model"
 
 
 def candidates_of(train: Artifact) -> list[Candidate]:
     """The candidates of a finished train stage, the starting model first; empty without a search."""
     stored = train.manifest().extra.get("candidates", ()) if train.committed else ()
     return [Candidate(**each) for each in stored]
-
-
-def _training(folder: Place, rate: float) -> Place:
-    return folder / "search" / rate_text(rate)
-
-
-def _model(folder: Place, rate: float, scale: float) -> Place:
-    training = _training(folder, rate)
-    return (training if scale == 1 else training / f"x{scale:g}") / "model"
 
 
 def _line(candidate: Candidate) -> str:

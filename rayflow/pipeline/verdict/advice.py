@@ -15,7 +15,7 @@ from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT, rate_text, why_h
 _NEAR_CEILING = 0.9
 _RATE_FACTOR = 4
 """Searches and rounds halve and double the rate themselves, so advice must go further."""
-_RATE = "train.learning_rate"
+_RATE, _TARGET = "train.learning_rate", "train.target_kl"
 _BY_RULE: dict[str, str] = {
     Rule.SEEN: "Give prompts.evaluation other prompts, or set prompts.evaluation_fraction.",
     Rule.FLAT: "Read the responses, and use a reward that tells them apart.",
@@ -156,6 +156,14 @@ class Adviser:
         return self._other_rate(min(self._rates) / _RATE_FACTOR, "lower")
 
     def _other_rate(self, rate: float, direction: str) -> Advice:
+        if self.config.train.is_adaptive:
+            rounds = self.history.results.values() if self.history else ()
+            targets = [self.config.train.target_kl, *(each.target_kl for each in rounds if each.target_kl)]
+            factor = _RATE_FACTOR**2  # a KL grows with the square of the rate
+            value = f"{min(targets) / factor if direction == 'lower' else max(targets) * factor:.2g}"
+            return Advice(
+                f"Try a {direction} rate than any so far, with {_TARGET}: {value}.", {_TARGET: value}
+            )
         can_search = self.history is None and self.config.train.choose is None and self.config.evaluate.drift
         if can_search:
             return Advice(f"Try {_RATE}: auto, which searches for a {direction} rate.", {_RATE: "auto"})

@@ -25,6 +25,7 @@ from rayflow.pipeline.verdict.record import StoredVerdict, read_verdict, write_v
 from rayflow.sources.holdout import units_of
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.paths import as_place
+from rayflow.training.metrics import trained_rate
 from rayflow.training.options import LimitOptions
 from rayflow.training.search import winner
 
@@ -71,13 +72,13 @@ def _of_run(plan: Plan, config: RunConfig) -> StoredVerdict:
     if plan.is_untrained:
         verdict = replace(verdict, outcome=UNTRAINED.outcome, reasons=UNTRAINED.reasons, broken={})
     train = plan.artifacts["train"]
-    candidates = candidates_of(train)
+    candidates, extra = candidates_of(train), train.manifest().extra
     return replace(
         verdict,
         against_targets=against_targets,
         candidates=tuple(candidates),
-        learning_rate=winner(candidates).learning_rate if candidates else config.train.rates[0],
-        scale=(winner(candidates).scale if candidates else 1.0) * train.manifest().extra.get("scale", 1.0),
+        learning_rate=winner(candidates).learning_rate if candidates else trained_rate(config.train, extra),
+        scale=(winner(candidates).scale if candidates else 1.0) * extra.get("scale", 1.0),
     )
 
 

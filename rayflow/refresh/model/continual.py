@@ -27,7 +27,7 @@ from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.storage.artifact import fingerprint
 from rayflow.training.options import ChoiceOptions
 from rayflow.training.search import rate_text
-from rayflow.training.tuning import next_tuning
+from rayflow.training.tuning import next_target, next_tuning
 
 MIN_VALIDATION_PROMPTS = 16
 """On fewer, a search chooses by chance."""
@@ -192,6 +192,8 @@ def _tuned(plan: TrainingPlan, models: Sequence[ModelResult], version: int, is_s
         update["choose"] = train.choose.model_copy(update=choose)
     elif train.choose is None and max_drift:
         update["choose"] = ChoiceOptions(baseline="sft", limits=config.limits, validate_models=False)
+    if train.is_adaptive:
+        update["target_kl"] = next_target(last, tuning.rate_factor, train.target_kl, train.target_kl)
     if tuning.stay_close:
         update |= {"stay_close": tuning.stay_close, "stay_close_seed": version}
         notes.append(f"The weight of stay_close is {tuning.stay_close:g}.")

@@ -49,7 +49,7 @@ from rayflow.report.data_set import CARD
 from rayflow.storage.artifact import Artifact, fingerprint
 from rayflow.storage.files import numbers
 from rayflow.storage.paths import Place, delete, delete_remains, new_folder
-from rayflow.training.options import MAY_BE_WANTED
+from rayflow.training.options import ADAPTIVE, MAY_BE_WANTED
 
 _OF_UNCHANGED_MODEL = re.compile(r"bench-.+-(prompts|sample-baseline|sample-original)")
 
@@ -181,6 +181,7 @@ class Training:
             tokens=sum(map(computed_tokens, (sampling, self.config.root, *round_folders(self.config.root)))),
             settings=self.plan.settings,
             learning_rate=rate,
+            target_kl=run.train.target_kl if run.train.is_adaptive else None,
             stay_close=run.train.stay_close,
             drift=trained[rate].drift if trained else result.drift,
             failed=failed_checks(verdict, judged, options) if options and result.reasons else [],
@@ -234,6 +235,8 @@ def train_config(
     # "score: always" is any refresh's, whatever its file says; a run on given responses samples nothing to score.
     data = as_settings(config)
     del data["refresh"], data["score"]
+    if config.train.is_adaptive:  # the run reads the samples as given responses, which have another default
+        data["train"]["learning_rate"] = ADAPTIVE
     groups = folder.groups(version, selection)
     is_given = (
         config.source != "sampled"

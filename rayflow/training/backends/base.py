@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 LARGEST_FILE = "5GB"
 """Of a model's weights."""
+_UNSET_RATE = 1e-5
+"""An optimizer needs a rate when it is made, and never steps at this one."""
 _GENERATION = "generation_config.json"
 _PROCESSORS = ("preprocessor_config.json", "processor_config.json", "video_preprocessor_config.json")
 
@@ -97,7 +99,7 @@ def trained_weights(module: torch.nn.Module) -> list[torch.nn.Parameter]:
 def make_optimizer(options: TrainOptions, parameters: list[torch.nn.Parameter]) -> torch.optim.Optimizer:
     """The optimizer of `options.optimizer`. Its learning rate is set before every step."""
     if options.optimizer == "adamw":
-        settings = {"lr": options.learning_rate, "weight_decay": options.weight_decay}
+        settings = {"lr": _UNSET_RATE, "weight_decay": options.weight_decay}
         # One pass over weights and moments instead of one for each operation: several times as fast, on CPU too.
         return torch.optim.AdamW(parameters, betas=(0.9, 0.95), fused=True, **settings)
     from transformers import Adafactor
@@ -105,7 +107,7 @@ def make_optimizer(options: TrainOptions, parameters: list[torch.nn.Parameter]) 
     # A fixed schedule from outside, not Adafactor's own relative steps, as in the RSO paper.
     return Adafactor(
         parameters,
-        lr=options.learning_rate,
+        lr=_UNSET_RATE,
         scale_parameter=False,
         relative_step=False,
         warmup_init=False,

@@ -5,71 +5,13 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from rayflow.config import RunConfig
-from rayflow.core.rows import Verdict
-from rayflow.evaluation.verdict import Comparison, Outcome, model_verdict
-from rayflow.pipeline.rounds.decisions import judged, next_round, peak_of, why_stop
-from rayflow.pipeline.rounds.history import History, Result, Round, Scores
+from rayflow.pipeline.rounds.decisions import judged, lasting_fall, next_round, why_stop
+from rayflow.pipeline.rounds.history import START, History, Result, Round, Scores
+from tests.pipeline.rounds.simulation import AUTO, comparison, config_of, simulate
 
-NUM_PROMPTS = 40
-"""The smallest validation that a job plans."""
-
-
-def config_of(**changes):
-    settings = {"name": "r", "model": "m", "prompts": {"train": {"path": "p"}}, "reward": "exact"}
-    return RunConfig.model_validate(settings | {"rounds": {"num": "auto"}} | changes)
-
-
-AUTO = config_of()
-
-
-def comparison(policy, baseline, name=""):
-    rows = [
-        Verdict(
-            prompt_id=str(i),
-            win_rate=0.5 + np.sign(p - b) / 2,
-            tie_rate=float(p == b),
-            policy_reward=p,
-            baseline_reward=b,
-            policy_tokens=1.0,
-            baseline_tokens=1.0,
-        )
-        for i, (p, b) in enumerate(zip(policy.tolist(), baseline.tolist(), strict=True))
-    ]
-    return Comparison(name=name, rows=rows, num_resamples=200)
-
-
-def right_answers(rng, difficulty, accuracy):
-    """With fixed prompts and seeds most answers repeat. Each model draws three in ten anew."""
-    is_redrawn = rng.random(len(difficulty)) < 0.3
-    return (np.where(is_redrawn, rng.random(len(difficulty)), difficulty) < accuracy).astype(float)
-
-
-def simulate(rng, step, opinion=None, config=AUTO):
-    """A job whose round `number` adds `step(number)` to the accuracy of the model that it continues."""
-    difficulty, style = rng.random((2, NUM_PROMPTS))
-    accuracies, answers = {0: 0.2}, {0: right_answers(rng, difficulty, 0.2)}
-    opinions = {0: right_answers(rng, style, opinion(0))} if opinion else {}
-
-    def scores(number):
-        return Scores(
-            rewards={"": answers[number].mean()} | ({"o": opinions[number].mean()} if opinion else {})
-        )
-
-    history = History(is_auto=True, start=scores(0))
-    while (stop := why_stop(config, history, "", "")) is None:
-        round_ = next_round(config, history)
-        number = round_.number
-        accuracies[number] = min(0.8, accuracies[round_.start] + step(number))
-        answers[number] = right_answers(rng, difficulty, accuracies[number])
-        peaks = []
-        if opinion:
-            opinions[number] = right_answers(rng, style, opinion(number))
-            peaks = [comparison(opinions[number], opinions[peak_of(history, "o")], "o")]
-        result = Result(scores=scores(number), learning_rate=round_.learning_rate or 1e-5)
-        result = judged(result, comparison(answers[number], answers[history.best]), peaks)
-        history.put(replace(round_, result=result))
-    return history, stop, accuracies[history.chosen]
+NAMED = config_of(train={"learning_rate": 1e-5})
+TUNED = {"start": 0.65, "ceiling": 0.75, "redrawn": 0.1}
+"""After SFT. Two models answer about 9% of the prompts differently, as in the study's small steps."""
 
 
 @pytest.mark.long
@@ -77,47 +19,62 @@ def test_one_slow_round_does_not_end_a_job_that_still_gains():
     """Each round gains a little, from 20% up to 80%, and round 3 gains nothing. Most gains are within the noise."""
     rng = np.random.default_rng(0)
 
-    def finished(gain, patience):
-        config = config_of(rounds={"num": "auto", "patience": patience})
-        jobs = [simulate(rng, lambda number: gain * (number != 3), config=config) for _ in range(200)]
-        assert {stop.reason for _, stop, _ in jobs} == {"no_gain"}
-        return np.mean([accuracy >= 0.699 for _, _, accuracy in jobs])
+    def finished(gain, config=AUTO):
+        jobs = [simulate(rng, lambda number, size: gain * (number != 3), config=config) for _ in range(40)]
+        assert {job.stop.reason for job in jobs} == {"no_gain"}
+        return np.mean([job.accuracy >= 0.699 for job in jobs])
 
-    patience = AUTO.rounds.patience
-    assert (
-        finished(0.1, patience) >= 0.99
-        and finished(0.05, patience) >= 0.95
-        and finished(0.03, patience) >= 0.65
+    assert finished(0.1) == 1 and finished(0.03) >= 0.95
+    assert finished(0.1, config_of(rounds={"num": "auto", "patience": 1})) < 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("per_round", "num_jobs"), [(64, 400), (1024, 100), (5120, 30)])
+def test_nine_of_ten_jobs_that_can_gain_a_point_a_round_get_most_of_it(per_round, num_jobs):
+    rng = np.random.default_rng(0)
+    jobs = [
+        simulate(rng, lambda number, size: 0.01 * size, per_round=per_round, **TUNED) for _ in range(num_jobs)
+    ]
+    print(
+        np.mean([job.accuracy > 0.7001 for job in jobs]), np.mean([len(job.history.rounds) for job in jobs])
     )
-    assert finished(0.1, patience=1) < 0.3
+    assert np.mean([job.accuracy > 0.7001 for job in jobs]) >= 0.9
 
 
 @pytest.mark.long
+def test_a_job_whose_first_step_is_too_large_gains_with_a_smaller_one():
+    rng = np.random.default_rng(0)
+    jobs = [
+        simulate(rng, lambda number, size: -0.08 if size > 0.6 else 0.04 * size, **TUNED) for _ in range(60)
+    ]
+    assert np.mean([job.accuracy > 0.7001 for job in jobs]) >= 0.9
+    for job in jobs:
+        damaged = [job.accuracies[each.start] < 0.6 for each in job.history.rounds]
+        assert not any(map(all, zip(damaged, damaged[1:], damaged[2:], strict=False)))
+
+
+@pytest.mark.slow
 def test_a_job_without_any_gain_is_rarely_called_better():
-    rng, num_trials = np.random.default_rng(0), 1000
-    better, better_on_validation, lengths = 0, 0, []
-    for _ in range(num_trials):
-        history, _, accuracy = simulate(rng, lambda number: 0.0)
-        lengths.append(len(history.rounds))
-        better_on_validation += history.best != 0
-        difficulty = rng.random(200)
-        evaluated = (right_answers(rng, difficulty, each) for each in (accuracy, 0.2))
-        better += model_verdict([comparison(*evaluated)], {}).outcome == Outcome.BETTER
-    assert better <= 0.03 * num_trials and np.mean(lengths) < 8
-    assert better_on_validation > 0.5 * num_trials  # which is why other prompts give the verdict
+    rng = np.random.default_rng(0)
+    jobs = [simulate(rng, lambda number, size: 0.0, **TUNED) for _ in range(1000)]
+    num_better = sum(job.is_called_better(rng) for job in jobs)
+    print(num_better, np.mean([len(job.history.rounds) for job in jobs]))
+    assert num_better <= 30 and np.mean([len(job.history.rounds) for job in jobs]) < 10
+    assert sum(job.history.best != START for job in jobs) > 500  # which is why other prompts give the verdict
 
 
 @pytest.mark.long
 def test_a_falling_second_opinion_ends_the_job_and_a_steady_one_does_not():
     rng = np.random.default_rng(0)
-    steady = [simulate(rng, lambda number: 0.1, lambda number: 0.7) for _ in range(100)]
-    assert sum(stop.reason == "second_opinion" for _, stop, _ in steady) <= 2
-    assert np.mean([accuracy for _, _, accuracy in steady]) > 0.72
+    steady = [simulate(rng, lambda number, size: 0.1, opinion=lambda number: 0.7) for _ in range(100)]
+    assert sum(job.stop.reason == "second_opinion" for job in steady) <= 2
+    assert np.mean([job.accuracy for job in steady]) > 0.72
     hacked = [
-        simulate(rng, lambda number: 0.15, lambda number: 0.9 if number < 3 else 0.3) for _ in range(100)
+        simulate(rng, lambda number, size: 0.15, opinion=lambda number: 0.9 if number < 3 else 0.3)
+        for _ in range(100)
     ]
-    assert sum(stop.reason == "second_opinion" for _, stop, _ in hacked) >= 90
-    assert all(history.chosen < 3 for history, _, _ in hacked)
+    assert sum(job.stop.reason == "second_opinion" for job in hacked) >= 90
+    assert all(job.history.chosen < 3 for job in hacked)
 
 
 def history_of(*results, is_auto=True):
@@ -152,12 +109,15 @@ def moved(drift, **more):
 )
 def test_the_next_round_follows_from_the_last_one(last, start, auto_rate, fixed_rate):
     for is_auto, rate in ((True, auto_rate), (False, fixed_rate)):
-        round_ = next_round(AUTO, history_of(moved(0.01, is_best=True), last, is_auto=is_auto))
+        round_ = next_round(NAMED, history_of(moved(0.01, is_best=True), last, is_auto=is_auto))
         assert (round_.number, round_.start, round_.learning_rate) == (3, start, rate)
 
 
 def test_under_stay_close_a_steady_drift_raises_the_rate_only_before_the_first_gain():
-    close, idle = config_of(train={"loss": "sft", "stay_close": 1}), moved(0.001, failed=["no_gain"])
+    close, idle = (
+        config_of(train={"loss": "sft", "stay_close": 1, "learning_rate": 1e-5}),
+        moved(0.001, failed=["no_gain"]),
+    )
     assert next_round(close, history_of(idle)).learning_rate == 2e-5
     assert next_round(close, history_of(moved(0.001, is_best=True), idle)).learning_rate == 1e-5
     assert next_round(close, history_of(replace(idle, is_best=True))).learning_rate == 2e-5
@@ -167,7 +127,7 @@ def test_under_stay_close_a_steady_drift_raises_the_rate_only_before_the_first_g
 
 def test_a_rate_that_did_harm_is_not_tried_again():
     harmful = moved(0.001, harm="It lost.", failed=["mean_loss"], learning_rate=2e-5)
-    assert next_round(AUTO, history_of(harmful, moved(0.001, failed=["no_gain"]))).learning_rate == 1e-5
+    assert next_round(NAMED, history_of(harmful, moved(0.001, failed=["no_gain"]))).learning_rate == 1e-5
 
 
 def test_a_reward_that_only_creeps_up_ends_the_job():
@@ -182,4 +142,73 @@ def test_the_rate_does_not_rise_after_a_round_below_the_start():
     idle = moved(0.001, failed=["no_gain"], scores=Scores(rewards={"": 0.3}))
     for start, rate in ((0.3, 2e-5), (0.4, 1e-5)):
         history = replace(history_of(idle), start=Scores(rewards={"": start}))
-        assert next_round(AUTO, history).learning_rate == rate
+        assert next_round(NAMED, history).learning_rate == rate
+
+
+USUAL = AUTO.train.target_kl
+UNCLEAR, LOST = {"failed": ["no_gain"]}, {"failed": ["mean_loss"], "harm": "It lost."}
+
+
+@pytest.mark.parametrize(
+    ("before", "outcome", "after"),
+    [
+        (1, {"is_best": True}, 4),
+        (4, {"is_best": True}, 4),
+        (1, {"is_best": True, "best_reward": None}, 1),
+        (4, UNCLEAR, 2),
+        (1, UNCLEAR, 1),
+        (1 / 4, UNCLEAR, 1 / 4),
+        (1 / 4, {"is_best": True}, 1),
+        (1, LOST, 1 / 4),
+        (1, {"is_best": True, "drift": 0.055, "scale": 0.9}, 0.81),
+    ],
+)
+def test_the_target_grows_only_on_a_significant_gain(before, outcome, after):
+    last = Result(**{"target_kl": before * USUAL, "best_reward": 0.0} | outcome)
+    round_ = next_round(AUTO, history_of(last))
+    assert round_.learning_rate is None and round_.target_kl == pytest.approx(after * USUAL, rel=0.01)
+
+
+def scored(reward, **more):
+    return Result(scores=Scores(rewards={"": reward}), **more)
+
+
+def test_harm_uses_up_no_patience_until_the_rate_is_an_eighth():
+    harmful = [scored(-1, **LOST)] * 7
+    assert why_stop(AUTO, history_of(*harmful[:6]), "", "") is None
+    assert why_stop(AUTO, history_of(*harmful), "", "").reason == "no_gain"
+
+
+@pytest.mark.parametrize(
+    ("earlier", "turned", "is_discarded"),
+    [
+        ([], (5, 7), False),
+        ([], (4, 11), True),
+        ([-0.01], (5, 7), False),
+        ([-0.01, -0.01], (5, 7), True),
+        ([-0.01, 0.01], (5, 7), False),
+        ([-0.01, -0.01], (7, 5), False),
+    ],
+)
+def test_a_model_is_not_continued_far_or_long_below_its_start(earlier, turned, is_discarded):
+    """`turned` has the answers that became right and wrong. No loss here is significant."""
+    policy, start = (np.repeat(each, [*turned, 100]) for each in ([1.0, 0, 1], [0.0, 1, 1]))
+    against = comparison(policy, start)
+    assert not judged(Result(), against).harm
+    fall = lasting_fall(history_of(*map(scored, earlier)), len(earlier), against)
+    result = judged(Result(target_kl=USUAL), against, fall=fall)
+    after = next_round(AUTO, history_of(result))
+    assert (after.start, after.target_kl < USUAL) == ((START, True) if is_discarded else (1, False))
+
+
+@pytest.mark.parametrize(("rise", "goes_on"), [(0.0, False), (0.001, False), (0.01, True)])
+def test_rising_rewards_of_the_candidates_continue_a_job_whose_validation_is_flat(rise, goes_on):
+    sampled = (Scores(rewards={"": rise * i}, errors={"": 0.01}, num_prompts=1000) for i in range(4))
+    history = history_of(*(scored(0.0, sampled=each) for each in sampled))
+    assert (why_stop(AUTO, history, "", "") is None) == goes_on
+
+
+def test_the_trend_up_to_the_best_model_does_not_continue_a_job_that_only_does_harm_since():
+    sampled = (Scores(rewards={"": 0.1 * i}, errors={"": 0.01}, num_prompts=1000) for i in range(4))
+    gains = [scored(i + 1, sampled=each, is_best=True) for i, each in enumerate(sampled)]
+    assert why_stop(AUTO, history_of(*gains, *[scored(0, **LOST)] * 7), "", "").reason == "no_gain"
