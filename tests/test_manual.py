@@ -127,6 +127,7 @@ def test_the_metrics_and_the_first_losses_are_as_listed(tmp_path: Path, tiny_mod
         "loss/KIND",
         "custom/NAME",
         "stay_close/kl",
+        *(metrics.TASK_KL, metrics.TARGET_KL, metrics.PEAK_RATE),
         metrics.PEAK_GPU,
         metrics.WIN_RATE,
         metrics.NUM_PROMPTS,

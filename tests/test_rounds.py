@@ -69,7 +69,7 @@ def config_of(run, number):
 
 @pytest.fixture(scope="module")
 def ended(tmp_path_factory, tiny_model):
-    """Round 2 is slow, round 4 does harm, and round 5 is the best."""
+    """Round 2 is slow, round 4 does harm, and round 5 is the best. The candidates' trend adds round 8."""
     settings = with_pairs(
         scripted_job(tmp_path_factory.mktemp("ended"), tiny_model, 0.2, 0.5, 0.45, 0.7, 0.1, 0.85, 0.8)
     )
@@ -80,7 +80,7 @@ def ended(tmp_path_factory, tiny_model):
 def test_auto_continues_a_slow_round_discards_a_harmful_one_and_stops_by_itself(ended):
     summary = ended.summary
     assert (summary["best_round"], summary["stop"]["reason"]) == (5, "no_gain")
-    assert [each["start"] for each in summary["rounds"]] == [0, 1, 2, 3, 3, 5, 6]
+    assert [each["start"] for each in summary["rounds"]] == [0, 1, 2, 3, 3, 5, 6, 7]
     assert "/round-3/" in config_of(ended, 5).model and "/round-5/" in str(ended.model)
     assert [config_of(ended, number).train.learning_rate for number in (1, 4, 5)] == [1e-4, 1e-4, 5e-5]
     assert summary["choice"]["verdict"] == "better" and summary["evaluation"]["num_prompts"] == 30
@@ -98,12 +98,12 @@ def test_prompts_are_used_again_and_held_out_ones_as_little_as_possible(ended):
 
 
 def test_equal_models_get_equal_scores(ended):
-    sixth, seventh = (each["result"]["scores"] for each in ended.summary["rounds"][5:])
+    sixth, seventh = (each["result"]["scores"] for each in ended.summary["rounds"][5:7])
     assert sixth == seventh
 
 
 def test_only_the_models_that_are_still_needed_stay(ended):
-    assert numbers(ended, "*-train/model") == [3, 5, 7] and not numbers(ended, "*-train/checkpoints")
+    assert numbers(ended, "*-train/model") == [3, 5, 8] and not numbers(ended, "*-train/checkpoints")
     with pytest.raises(ArtifactError, match="was deleted, because a better round superseded it"):
         _ = rayflow.open(ended.folder / "round-2").model
 
@@ -111,7 +111,7 @@ def test_only_the_models_that_are_still_needed_stay(ended):
 def test_the_directory_resumes_and_computes_nothing(ended):
     before, said = finished(ended), command("run", ended.folder)
     assert finished(ended) == before
-    assert len(re.findall(r"^round \d: reward", said, re.MULTILINE)) == 7 and "✓" not in said
+    assert len(re.findall(r"^round \d: reward", said, re.MULTILINE)) == 8 and "✓" not in said
 
 
 def test_every_command_means_the_best_round(ended, tmp_path):
@@ -140,11 +140,11 @@ def test_a_new_selection_lies_next_to_the_job_and_trains(ended):
 
 def test_the_page_links_every_round_and_follows_the_responses(ended):
     page = ended.report.read_text()
-    assert all(f'href="round-{number}/report.html"' in page for number in range(1, 8))
-    assert all((ended.folder / f"round-{number}/report.html").is_file() for number in range(1, 8))
+    assert all(f'href="round-{number}/report.html"' in page for number in range(1, 9))
+    assert all((ended.folder / f"round-{number}/report.html").is_file() for number in range(1, 9))
     assert re.findall("<h3>(.*?)</h3>", page) == ["Validation reward", "Length", "Diversity"]
     assert (
-        "Round 5 is the best of 7 rounds" in page
+        "Round 5 is the best of 8 rounds" in page
         and "ticket 100" in page
         and 'http-equiv="refresh"' not in page
     )
@@ -185,8 +185,8 @@ def test_a_job_that_only_does_harm_says_so(job, capsys):
     del settings["prompts"]["evaluation"]
     run = rayflow.run(settings)
     said = " ".join(capsys.readouterr().out.split())
-    assert "The result is the starting model. None of 2 rounds beat it" in said and "Serve it" not in said
-    assert [each["start"] for each in run.summary["rounds"]] == [0, 0]
+    assert "The result is the starting model. None of 5 rounds beat it" in said and "Serve it" not in said
+    assert [each["start"] for each in run.summary["rounds"]] == [0] * 5
     write_tickets("new.jsonl", [1])
     assert "the starting model is the result" in command(
         "generate", run.folder, "--data", "new.jsonl", "--output", "o.jsonl"
@@ -238,7 +238,7 @@ def test_learning_rate_auto_trains_once_unless_a_search_is_asked_for(job):
     settings = job(0.2, 0.6)
     changes = {"train.learning_rate": "auto", "rounds.patience": 1, "evaluate.limits.max_drift": None}
     run = rayflow.run(settings, changes, quiet=True)
-    assert not numbers(run, "*-train/search") and config_of(run, 1).train.rates
+    assert not numbers(run, "*-train/search") and config_of(run, 1).train.is_adaptive
     before = finished(run)
     assert finished(rayflow.run(run, quiet=True)) == before
     searched = rayflow.run(
@@ -309,7 +309,7 @@ def test_rounds_and_their_validation_come_from_all_sources_of_a_sorted_mix(job):
         stage = Artifact(run.folder / f"round-{number}" / "01-prompts")
         assert 10 <= num_first <= 30
         assert stage.manifest().extra["sources"] == {"0.jsonl": num_first, "1000.jsonl": 40 - num_first}
-    assert 10 <= sum(each < 2200 for each in prompts_of(run, 1, "valid-prompts")) <= 30
+    assert 48 <= sum(each < 2200 for each in prompts_of(run, 1, "valid-prompts")) <= 80
 
 
 def test_more_rounds_and_prompts_continue_a_fixed_number(job):

@@ -411,7 +411,8 @@ class RoundOptions(Options):
         resample: sample and score again in every round. If false, every round trains on the first round's responses.
         overrides: settings of each round, in order, such as [{select.threshold: 0.7}, {select.threshold: 0.8}].
         prompts_per_round: give each round so many new training prompts, drawn at random from all rows. None uses
-            all prompts in every round. With `num: auto`, prompts are used again when they run out.
+            all prompts in every round. With `num: auto`, prompts are used again when they run out. "auto" takes 64
+            for each engine, or 1,024 on GPUs, and raises `train.batch_size` to at most 8 prompts for each trainer.
     """
 
     num: PositiveInt | Literal["auto"] = 1
@@ -421,9 +422,9 @@ class RoundOptions(Options):
     reference: Literal["previous", "original"] = "previous"
     resample: bool = True
     overrides: tuple[dict[str, Any], ...] = ()
-    prompts_per_round: int | None = Field(default=None, gt=0)
+    prompts_per_round: PositiveInt | Literal["auto"] | None = None
 
-    @field_validator("num", mode="wrap")
+    @field_validator("num", "prompts_per_round", mode="wrap")
     @classmethod
     def _is_a_number_or_auto(cls, value: Any, validate: Callable[[Any], Any]) -> Any:
         """One sentence for a mistake, not one for each of the two forms."""

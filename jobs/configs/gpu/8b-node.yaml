@@ -21,8 +21,8 @@ sample:
 reward: {kind: classifier, model: Skywork/Skywork-Reward-V2-Qwen3-4B, missing_eos_penalty: 5}
 
 # Each round samples from the model so far, and trains it once. The job ends with the gain, and keeps its best model.
-# With this size, starting and loading take under a tenth of a round. The dry run advises a size for other jobs.
-rounds: {num: auto, prompts_per_round: 5120, patience: 2}
+# A round has 1,024 prompts for each engine, so that starting and loading take under a tenth of it.
+rounds: {num: auto, prompts_per_round: auto}
 reference: {source: sampler}
 
 # zero_stage, gradient_checkpointing and micro_batch_tokens are chosen from the GPUs' memory.

@@ -19,6 +19,7 @@ from rayflow.pipeline.plans.benchmarks import training_source
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.samplers import sampling_seed_of
 from rayflow.pipeline.rounds.history import History, Round, round_name
+from rayflow.pipeline.rounds.size import batch_size, round_size, with_sizes
 from rayflow.pipeline.stages.base import Step
 from rayflow.pipeline.stages.reference import ReferenceStage
 from rayflow.pipeline.stages.train import TrainStage
@@ -81,11 +82,11 @@ def chosen_config(config: RunConfig, round_: Round, model: str) -> RunConfig:
         train = train.model_copy(update={"learning_rate": round_.learning_rate, "stay_close": weight})
         config = config.model_copy(update={"train": train})
     if round_.train_size or round_.train_range:
-        rounds = config.rounds.model_copy(update={"prompts_per_round": round_.train_size})
+        config = with_sizes(config, round_.train_size, round_.batch_size)
         prompts = config.prompts.model_copy(
             update={"train_range": round_.train_range or config.prompts.train_range}
         )
-        config = config.model_copy(update={"rounds": rounds, "prompts": prompts})
+        config = config.model_copy(update={"prompts": prompts})
     return round_config(config, round_.number, model)
 
 
@@ -187,7 +188,9 @@ def round_config(config: RunConfig, number: int, model: str) -> RunConfig:
     overrides = config.rounds.overrides[number - 1 : number]
     for each in overrides:
         _check_own(each, number)
-    if size := config.rounds.prompts_per_round:
+    if size := round_size(config):
+        if config.rounds.prompts_per_round == "auto":
+            config = with_sizes(config, size, batch_size(config, size))
         if config.prompts.train_size is not None:
             raise ConfigError(
                 "rounds.prompts_per_round sets prompts.train_size for each round: remove one of them."

@@ -16,6 +16,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.rounds.configs import without_evaluation, without_repeated_checks
 from rayflow.pipeline.rounds.fixed_cost import fixed_cost_lines, round_cost
 from rayflow.pipeline.rounds.history import History
+from rayflow.pipeline.rounds.size import round_size
 from rayflow.training.memory import model_size, saved_bytes
 
 _KEPT_MODELS = 4
@@ -70,7 +71,7 @@ def whole_job_lines(config: RunConfig, history: History, plans: Sequence[Plan]) 
         wall = sum(map(wall_hours_of, [*rounds, verdict]))
         line = f"{whole}: {rounded_hours(hours)} GPU hours, and {rounded_hours(wall)} of wall-clock time."
         if cost := round_cost(plans[-1], typical):
-            size = config.rounds.prompts_per_round or stage_rows(plans[-1], plans[-1].stages["prompts"])
+            size = round_size(config) or stage_rows(plans[-1], plans[-1].stages["prompts"])
             lines += fixed_cost_lines(cost, size)
             # Round 1 and the verdict start workers of their own.
             held = cost.gpus * (wall + ((len(rounds) + 2) * cost.fixed_seconds) / 3600)

@@ -103,7 +103,7 @@ class Round:
 
     Attributes:
         start: the round whose model it continues.
-        train_size, learning_rate, target_kl, stay_close: None leaves the job's setting.
+        train_size, batch_size, learning_rate, target_kl, stay_close: None leaves the job's setting.
         train_range: the rows that it has in place of a draw.
         prompts, limits: fingerprints of the training dataset and of the limits. A change lets a finished job continue.
         has_former_reward: it trained under a reward that has been replaced since.
@@ -115,6 +115,7 @@ class Round:
     number: int
     start: int = START
     train_size: int | None = None
+    batch_size: int | None = None
     train_range: tuple[int, int] | None = field(default=None, compare=False)
     learning_rate: float | None = None
     target_kl: float | None = None

@@ -37,6 +37,7 @@ from rayflow.pipeline.rounds.prompts import (
     planned_validation,
 )
 from rayflow.pipeline.rounds.renewal import has_stamp, renew, with_stored_prompts
+from rayflow.pipeline.rounds.size import batch_size, round_size, with_sizes
 from rayflow.pipeline.rounds.snapshots import Snapshots
 from rayflow.pipeline.rounds.weights import has_lost_model, set_aside_round
 from rayflow.pipeline.run_dir import locked, open_run, store_config
@@ -71,12 +72,16 @@ class JobDir:
         self.common = loop_config(config, self.history)
         self.prompts = fingerprint(source_identity(config.prompts.train))
         self.limits = fingerprint(config.limits.identity())
+        self._size, self._batch_size = round_size(config), None
+        if config.rounds.prompts_per_round == "auto" and self._size:
+            self._batch_size = batch_size(config, num_usable(self.common, self._size))
         self._snapshots = Snapshots(self.root, console)
         self._has_compared_datasets = False
 
     def checked_plans(self) -> list[Plan]:
         """Those of `checked_rounds`, with the evaluation."""
-        first, common = self._planned(History(is_auto=self.history.is_auto)), self.common
+        first = self._planned(History(is_auto=self.history.is_auto))
+        common = with_sizes(self.common, first.train_size, first.batch_size)
         if common.train.learning_rate == "auto" and not common.train.searches:
             train = common.train.model_copy(update={"learning_rate": first.learning_rate})
             common = common.model_copy(update={"train": train})
@@ -112,11 +117,11 @@ class JobDir:
     def _planned(self, history: History) -> Round:
         """The round after the finished ones."""
         common, round_ = self.common, next_round(self.common, history)
-        round_ = replace(round_, train_size=common.rounds.prompts_per_round)
+        round_ = replace(round_, train_size=self._size, batch_size=self._batch_size)
         train = common.train
         if round_.number == 1 and train.learning_rate == "auto" and not train.searches:
-            prompts = num_usable(common, common.rounds.prompts_per_round or sys.maxsize)
-            steps = math.ceil(prompts / train.batch_size) * train.num_epochs
+            prompts = num_usable(common, self._size or sys.maxsize)
+            steps = math.ceil(prompts / (self._batch_size or train.batch_size)) * train.num_epochs
             size = model_size(common.model) or model_size(fetched(common.model))
             round_ = replace(round_, learning_rate=first_rate(train, size.parameters if size else 1e9, steps))
         return replace(round_, prompts=self.prompts, limits=self.limits)
@@ -216,6 +221,8 @@ class JobDir:
         round_ = self._planned(history)
         if round_.number <= len(history.rounds):
             begun = history.rounds[round_.number - 1]
+            if begun.batch_size and round_.batch_size:  # other pools apply from the next round on
+                round_ = replace(round_, train_size=begun.train_size, batch_size=begun.batch_size)
             if begun.train_range:
                 round_ = replace(round_, train_size=None, train_range=begun.train_range)
             if begun.learning_rate and self.common.train.is_adaptive:  # its samples are kept

@@ -11,6 +11,7 @@ from rayflow.errors import ConfigError
 from rayflow.pipeline.plan import committed_stage
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.rounds.history import Validation, round_name
+from rayflow.pipeline.rounds.size import round_size
 from rayflow.pipeline.stages.prompts import PromptStage, no_prompts
 from rayflow.pipeline.stages.set_aside import FRACTION
 from rayflow.sources.files.locate import source_digest
@@ -40,7 +41,7 @@ def planned_validation(config: RunConfig) -> Validation:
         raise no_prompts(
             train, len(failures), next((each.detail for each in failures if isinstance(each, Failure)), "")
         )
-    per_round = config.rounds.prompts_per_round or len(positions)
+    per_round = round_size(config) or len(positions)
     size = validation_size(per_round)
     if config.evaluate.validation is not None:
         size = config.evaluate.validation.num_prompts
@@ -106,7 +107,11 @@ def check_enough_prompts(config: RunConfig) -> None:
         ConfigError: with the numbers.
     """
     num, size = config.rounds.num, config.rounds.prompts_per_round
-    if num == "auto" or size is None or committed_stage(config.root / round_name(num), "prompts"):
+    if (
+        num == "auto"
+        or not isinstance(size, int)
+        or committed_stage(config.root / round_name(num), "prompts")
+    ):
         return
     if (found := num_usable(config, num * size)) < num * size:
         raise ConfigError(
