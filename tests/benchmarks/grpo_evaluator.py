@@ -1,4 +1,4 @@
-"""How `grpo` measures a saved model, whichever side trained it: the task's judge on greedy responses, and drift."""
+"""How `grpo` measures a saved model, whichever side trained it: the task's reward on greedy responses, and drift."""
 
 from __future__ import annotations
 
@@ -32,8 +32,11 @@ class Evaluator:
     """One engine loads each model of a task in turn."""
 
     def __init__(self, task: Task) -> None:
-        self._task, self._loop, self._rewards = task, asyncio.Runner(), {}
-        self._engine = VllmEngine(VllmEngine.Config(dtype="float32", max_model_len=512, kv_cache_gib=1))
+        self._task, self._loop = task, asyncio.Runner()
+        options = TypeAdapter(RewardOptions).validate_python(task.reward | {"in_process": True})
+        self._reward = build("reward", options)
+        self._reward.setup()
+        self._engine = VllmEngine(VllmEngine.Config(dtype="float32", max_model_len=1024, kv_cache_gib=1))
         self._engine.stay_resident()
         self._loop.run(self._setup())
         self._ordinary = self.start_responses("eval")
@@ -59,24 +62,15 @@ class Evaluator:
 
         return self._loop.run(every())
 
-    def rewards(self, settings: dict[str, Any], prompt: Prompt, made: Generation) -> Any:
-        """[n], under the task's reward or its judge."""
-        if (key := json.dumps(settings)) not in self._rewards:
-            own = settings | ({"in_process": True} if settings["kind"] == "function" else {})
-            self._rewards[key] = build("reward", TypeAdapter(RewardOptions).validate_python(own))
-            self._rewards[key].setup()
-        return scored(self._rewards[key], prompt, made.responses, cut_short(made.finish_reasons)).rewards
+    def rewards(self, prompt: Prompt, made: Generation) -> Any:
+        """[n], one for each candidate."""
+        return scored(self._reward, prompt, made.responses, cut_short(made.finish_reasons)).rewards
 
     def rows(self, model: str, prompts: list[Prompt]) -> list[dict[str, Any]]:
-        """Each prompt's greedy response, with the judge's score and the reward."""
-        task = self._task
-        greedy = SamplingOptions(num_candidates=1, temperature=0, max_tokens=task.max_tokens)
+        """Each prompt's greedy response, with its reward."""
+        greedy = SamplingOptions(num_candidates=1, temperature=0, max_tokens=self._task.max_tokens)
         return [
-            {
-                "response": made.responses[0],
-                "score": float(self.rewards(task.judge, prompt, made)[0]),
-                "reward": float(self.rewards(task.reward, prompt, made)[0]),
-            }
+            {"response": made.responses[0], "score": float(self.rewards(prompt, made)[0])}
             for prompt, (_, made) in zip(prompts, self.generate(model, prompts, greedy), strict=True)
         ]
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import os
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +16,6 @@ import psutil
 
 from rayflow.config import RunConfig, load_config
 from rayflow.core.options import build
-from rayflow.models.chat.template import prompt_token_ids
 from rayflow.models.downcast import default_dtype
 from rayflow.models.vllm.settings import cpu_arguments, prepare_environment
 from rayflow.rewards.base import scored
@@ -22,14 +23,12 @@ from rayflow.runtime.hardware import computed_in, keep_freed_memory
 from rayflow.runtime.hidden_packages import hide_broken_packages
 from rayflow.sources.read import read_row
 
-NUM_GENERATIONS, PROMPTS_PER_STEP, NUM_CHECKPOINTS = 8, 2, 3
-TRAINING_COST = 3
-"""A trained token counts three times, since a backward pass costs two forward passes."""
-_KV_CACHE_GIB, _MAX_MODEL_LEN = 0.25, 512  # holds a step's sixteen sequences
+NUM_GENERATIONS = 8
+_KV_CACHE_GIB, _MAX_MODEL_LEN = 1, 1024
 
 
-def reward_function(config: RunConfig, tokenizer: Any, tokens: list[int]) -> Any:
-    """The run's own reward, with its guards and its rule for truncated responses. It also counts the tokens."""
+def reward_function(config: RunConfig, tokenizer: Any) -> Any:
+    """The run's own reward, with its guards and its rule for truncated responses."""
     reward = build("reward", config.reward)
     reward.setup()
 
@@ -40,9 +39,6 @@ def reward_function(config: RunConfig, tokenizer: Any, tokens: list[int]) -> Any
             texts = [each if isinstance(each, str) else each[0]["content"] for each in completions[group]]
             cut = np.array([ids[-1] != tokenizer.eos_token_id for ids in completion_ids[group]])
             rewards += scored(reward, prompt, texts, cut).rewards.tolist()
-            size, generated = len(prompt_token_ids(tokenizer, prompt)), sum(map(len, completion_ids[group]))
-            # vLLM computes the prompt once. Padding is not counted.
-            tokens.append(size + generated + TRAINING_COST * (NUM_GENERATIONS * size + generated))
         return rewards
 
     return task_reward
@@ -78,8 +74,11 @@ def colocate_on_cpu(dtype: str) -> None:
     utils.dispatch_cpu_unquantized_gemm = pack_and_keep
 
 
-def train(config: RunConfig, num_steps: int) -> None:
-    """The run directory gets the checkpoints, and `points.json` with their seconds and computed tokens."""
+def train(config: RunConfig, num_prompts: int, num_points: int, prompts_per_step: int, **tuned: Any) -> None:
+    """The run directory gets the checkpoints, and `points.json` with their seconds and sampled responses.
+
+    `tuned` are settings of `GRPOConfig`.
+    """
     hide_broken_packages()
     keep_freed_memory()  # as rayflow's workers do
     prepare_environment()
@@ -89,21 +88,22 @@ def train(config: RunConfig, num_steps: int) -> None:
     from trl import GRPOConfig, GRPOTrainer
 
     lines = Path(config.prompts.train.path).read_text(encoding="utf-8").splitlines()
-    tokenizer, tokens, points = AutoTokenizer.from_pretrained(config.model), [], []
+    lines, num_steps = lines[: config.prompts.train.limit], num_prompts // prompts_per_step
+    tokenizer, points = AutoTokenizer.from_pretrained(config.model), []
     prompts = [row.get("messages") or row["prompt"] for row in map(json.loads, lines)]
     is_cpu, output = not torch.cuda.is_available(), Path(config.runs_dir, config.name)
     precision = config.train.precision or default_dtype(config.model)
     dtype = computed_in(getattr(torch, precision), "cpu" if is_cpu else "cuda")
     if is_cpu:
         colocate_on_cpu(str(dtype).removeprefix("torch."))
-    settings = GRPOConfig(
+    settings = partial(
+        GRPOConfig,
         output_dir=str(output),
         seed=config.seed,
-        learning_rate=config.train.learning_rate,
         max_steps=num_steps,
         num_generations=NUM_GENERATIONS,
         per_device_train_batch_size=NUM_GENERATIONS,
-        gradient_accumulation_steps=PROMPTS_PER_STEP,
+        gradient_accumulation_steps=prompts_per_step,
         max_completion_length=config.sample.max_tokens,
         use_vllm=True,
         vllm_max_model_length=_MAX_MODEL_LEN,
@@ -113,7 +113,7 @@ def train(config: RunConfig, num_steps: int) -> None:
         gradient_checkpointing=False,
         use_cpu=is_cpu,
         report_to=[],
-        save_steps=num_steps // NUM_CHECKPOINTS,
+        save_steps=math.ceil(num_steps / num_points),
         save_only_model=True,
         logging_steps=1,
         disable_tqdm=True,
@@ -121,15 +121,21 @@ def train(config: RunConfig, num_steps: int) -> None:
 
     class Points(TrainerCallback):
         def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
-            seconds = round(time.time() - psutil.Process().create_time())
+            since = state.log_history[points[-1]["step"] if points else 0 :]
             points.append(
-                {"model": f"checkpoint-{state.global_step}", "seconds": seconds, "tokens": sum(tokens)}
+                {
+                    "model": str(output / f"checkpoint-{state.global_step}"),
+                    "step": state.global_step,
+                    "seconds": round(time.time() - psutil.Process().create_time()),
+                    "responses": state.global_step * prompts_per_step * NUM_GENERATIONS,
+                    "sampled_reward": round(float(np.mean([each["reward"] for each in since])), 3),
+                }
             )
 
     trainer = GRPOTrainer(
         model=config.model,
-        reward_funcs=reward_function(config, tokenizer, tokens),
-        args=settings,
+        reward_funcs=reward_function(config, tokenizer),
+        args=settings(**tuned),
         train_dataset=Dataset.from_list(
             [{"prompt": prompt, "row": line} for prompt, line in zip(prompts, lines, strict=True)]
         ),
@@ -143,7 +149,7 @@ def train(config: RunConfig, num_steps: int) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("config")
-    parser.add_argument("--steps", type=int, required=True)
+    parser.add_argument("--grpo", type=json.loads, required=True, help="the arguments of `train`")
     parser.add_argument("--set", action="append", default=[])
     parsed = parser.parse_args()
-    train(load_config(parsed.config, parsed.set), parsed.steps)
+    train(load_config(parsed.config, parsed.set), **parsed.grpo)

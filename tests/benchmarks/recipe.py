@@ -1,6 +1,6 @@
-"""The trials that chose the recipe: a few rounds of one variant, measured on prompts that no trial trains on.
+"""The trials of both sides of `grpo`, measured on prompts that no trial trains on.
 
-They use rayflow's engine, pairings, losses and optimizer steps in one process, without the decisions of a job.
+The recipe's use rayflow's engine, pairings, losses and optimizer steps in one process, without the decisions of a job.
 """
 
 from __future__ import annotations
@@ -29,6 +29,7 @@ from rayflow.training.metrics import TARGET_KL, TASK_KL
 from rayflow.training.options import TrainOptions
 from rayflow.training.steps import Steps
 from tests.benchmarks.grpo_evaluator import Evaluator, read_prompts
+from tests.benchmarks.grpo_sides import grpo_points
 
 _HELD_OUT = 300
 """The validation prompts, and the last training prompts to fill that number."""
@@ -42,6 +43,7 @@ class Trial:
         pairs: "ends" pairs one best response with one worst, "ties" each best with each worst, "all" every two that
             differ, and "rso" the ends of 8 that rejection sampling has accepted.
         train: settings of `TrainOptions`, over the recipe's.
+        grpo: the arguments of GRPO's trainer, which then runs in place of the recipe.
     """
 
     num_rounds: int = 3
@@ -49,6 +51,7 @@ class Trial:
     num_candidates: int = 8
     pairs: str = "ties"
     train: dict[str, Any] = field(default_factory=dict)
+    grpo: dict[str, Any] | None = None
     seed: int = 1
 
 
@@ -64,6 +67,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(arguments: argparse.Namespace) -> dict[str, Any]:
     """Each trial's figures, which are also appended to `trials.jsonl`."""
     tasks.write(arguments.data, arguments.output)
+    os.environ["PYTHONPATH"] = str(Path(__file__).parents[2])
     os.chdir(arguments.output)
     task = tasks.TASKS[arguments.task]
     task = replace(task, model=arguments.model or task.model)
@@ -75,7 +79,9 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
         for settings in arguments.trials:
             with tempfile.TemporaryDirectory() as scratch:
                 model, figures = trials.trained(Trial(**settings), Path(scratch))
-                scores = [row["score"] for row in evaluator.rows(model, held_out)]
+                rows = evaluator.rows(model, held_out)
+                print(*rows[:20], sep="\n")
+                scores = [row["score"] for row in rows]
                 figures |= {"drift": evaluator.drift(model), "score": round(float(np.mean(scores)), 3)}
             found.append({"task": arguments.task, "model": task.model, "trial": settings, **figures})
             with Path("trials.jsonl").open("a") as file:
@@ -92,6 +98,9 @@ class _Trials:
 
     def trained(self, trial: Trial, scratch: Path) -> tuple[str, dict[str, Any]]:
         """The last model's directory, and each round's figures."""
+        if trial.grpo:
+            points = grpo_points(self._task, scratch, trial.seed, trial.grpo, len(self._prompts))
+            return [each.pop("model") for each in points][-1], {"points": points}
         recipe = {"loss": "margin_dpo_nll", "batch_size": 8, "stay_close": 1, "precision": "float32"}
         options = TrainOptions(**recipe | {"learning_rate": "adaptive"} | trial.train)
         model, rounds, num_steps = self._task.model, [], 0
@@ -131,9 +140,7 @@ class _Trials:
                 time.monotonic() - begin,
             )
         (sampled, seconds), rng = known[key], np.random.default_rng([trial.seed, number])
-        rewards = [
-            evaluator.rewards(task.reward, each, made) for each, (_, made) in zip(own, sampled, strict=True)
-        ]
+        rewards = [evaluator.rewards(each, made) for each, (_, made) in zip(own, sampled, strict=True)]
         groups = [
             ("", _group(trial, prompt.prompt_id, ids, made, scores, rng))
             for prompt, (ids, made), scores in zip(own, sampled, rewards, strict=True)

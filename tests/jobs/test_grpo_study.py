@@ -6,13 +6,14 @@ from contextlib import closing
 import pytest
 
 from jobs.studies.grpo import tasks
-from tests.benchmarks.grpo import best_rate, points_at
+from rayflow.pipeline.rounds.history import History, Result, Round, Scores
+from tests.benchmarks.grpo import tested as points_to_test
+from tests.benchmarks.grpo_sides import sampled_responses
 
 
 def test_the_rewards():
     assert tasks.word_f1("The glacial lakes.", "lakes") == pytest.approx(2 / 3)
     assert tasks.word_f1("", "the") == 0
-    assert [tasks.sorted_numbers(text, "1, 5, 9") for text in ("1 5 9", "1, 9, 5", "none")] == [1, 1 / 6, 0]
 
 
 @pytest.mark.parametrize(
@@ -34,16 +35,23 @@ def test_a_query_is_right_if_its_only_value_is(tmp_path, query, gold, reward):
     assert tasks.executes_to_gold(query, str(tmp_path / "db"), gold) == reward
 
 
-def test_grpo_gets_its_best_rate_within_the_drift_limit():
-    def runs(*ends):
-        return [
-            {"learning_rate": i, "points": [{"validation": v, "drift": d}]} for i, (v, d) in enumerate(ends)
-        ]
+def test_only_a_model_that_was_finished_within_grpos_budget_is_tested():
+    def run(*points):
+        return {"points": [{"seconds": seconds, "responses": responses} for seconds, responses in points]}
 
-    assert best_rate(runs((0.3, 0.01), (0.4, 0.05), (0.5, 0.06))) == 1
-    assert best_rate(runs((0.3, 0.07), (0.4, 0.09))) == 0
+    own, rivals = (
+        run((300, 700), (401, 1400), (500, 2100), (900, 4000)),
+        [run((1100, 2100)), run((1300, 2100))],
+    )
+    assert [each["seconds"] for each in points_to_test(own, rivals)] == [900, 300, 500]
+    assert [each["seconds"] for each in points_to_test(own, [run((600, 600))])] == [900]
+    assert [each["seconds"] for each in points_to_test(own, [])] == [900]
 
 
-def test_only_a_finished_model_counts_at_a_time():
-    points = [{"model": "a", "seconds": 300}, {"model": "b", "seconds": 401}]
-    assert points_at(points, [200, 400]) == points[:1] and points_at(points, [500, 600]) == points[1:]
+def test_the_validation_counts_towards_the_sampled_responses():
+    result = Result(scores=Scores(num_prompts=80), sampled=Scores(num_prompts=64), num_candidates=8)
+    history = History(
+        start=Scores(num_prompts=80),
+        rounds=[Round(number=1, result=result), Round(number=2)],
+    )
+    assert sampled_responses(history) == 64 * 8 + 2 * 80

@@ -1,4 +1,4 @@
-"""The tasks: their prompt files, rewards and judges. python -m jobs.studies.grpo.tasks DATA DIRECTORY"""
+"""The tasks: their prompt files and rewards. python -m jobs.studies.grpo.tasks DATA DIRECTORY"""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import sqlite3
 import sys
 from collections import Counter
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +18,6 @@ MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SPLITS = ("train", "validation", "test")
 NUM_SFT_ROWS = 150
 _SQL_STEPS = 10**7
-_HERE = "jobs.studies.grpo.tasks"
 
 
 def word_f1(response: str, gold: str) -> float:
@@ -29,13 +28,6 @@ def word_f1(response: str, gold: str) -> float:
     )
     shared = (ours & theirs).total()
     return 2 * shared / (ours.total() + theirs.total()) if shared else 0.0
-
-
-def sorted_numbers(response: str, gold: str) -> float:
-    """Half for the exact list, and half for the fraction of places that hold the right number."""
-    ours, theirs = re.findall(r"\d+", response), re.findall(r"\d+", gold)
-    placed = sum(a == b for a, b in zip(ours, theirs, strict=False)) / max(len(ours), len(theirs))
-    return (placed + (ours == theirs)) / 2
 
 
 def executes_to_gold(response: str, database: str, gold: str) -> float:
@@ -54,7 +46,7 @@ def executes_to_gold(response: str, database: str, gold: str) -> float:
 
 
 def _function(name: str) -> dict[str, Any]:
-    return {"kind": "function", "function": name}
+    return {"kind": "function", "function": f"jobs.studies.grpo.tasks:{name}"}
 
 
 @dataclass(frozen=True)
@@ -62,48 +54,22 @@ class Task:
     """What a user would tell either trainer. Paths are relative to the study's directory.
 
     Attributes:
-        judge: the reward by which results are reported. It never trains if it is not `reward`.
-        grpo_steps: as many as take 6 to 8 minutes on one core.
-        one_round_prompts: the same for one-round.yaml.
+        grpo: GRPO's best trial, with as many prompts as it needs to level off. Empty until it has had its trials.
     """
 
+    name: str
     reward: dict[str, Any]
-    judge: dict[str, Any]
     max_tokens: int
-    grpo_steps: int
-    one_round_prompts: int
     model: str = MODEL
-    is_chat: bool = True
+    grpo: dict[str, Any] = field(default_factory=dict)
 
 
 TASKS = {
-    "qamr": Task(_function(f"{_HERE}:word_f1"), _function(f"{_HERE}:word_f1"), 20, 60, 48),
-    "sort_numbers": Task(
-        _function(f"{_HERE}:sorted_numbers"), _function(f"{_HERE}:sorted_numbers"), 32, 45, 36
-    ),
-    "spider": Task(
-        _function(f"{_HERE}:executes_to_gold"),
-        _function(f"{_HERE}:executes_to_gold"),
-        64,
-        60,
-        32,
-        "spider/runs/sft/03-train/model",
-    ),
-    "webnlg": Task(
-        {
-            "kind": "classifier",
-            "model": "webnlg/runs/webnlg-reward/04-train/model",
-            "missing_eos_penalty": 5,
-            "guards": {"max_repetition": 0.03, "penalty": 2}
-            | dict.fromkeys(("min_words", "max_copied", "min_topic_words")),
-        },
-        _function("jobs.studies.webnlg.measures:chrf"),
-        96,
-        24,
-        16,
-        "webnlg/runs/webnlg-sft/03-train/model",
-        is_chat=False,
-    ),
+    task.name: task
+    for task in (
+        Task("qamr", _function("word_f1"), 20),
+        Task("spider", _function("executes_to_gold"), 64, "spider/runs/sft/03-train/model"),
+    )
 }
 
 
@@ -140,10 +106,6 @@ def _spider(data: Path, directory: Path) -> dict[str, list[dict[str, Any]]]:
 def _splits(data: Path, task: str, directory: Path) -> dict[str, list[dict[str, Any]]]:
     if task == "spider":
         return _spider(data, directory)
-    if task == "webnlg":
-        rows = {split: _read(data / f"webnlg/study-{split.replace('train', 'rso')}") for split in SPLITS}
-        columns = ("prompt", "references", "triples")
-        return {split: [{key: row[key] for key in columns} for row in own] for split, own in rows.items()}
     rows = {split: _read(data / f"rewards/{task}-{split}") for split in SPLITS}
     return {split: [_asked(row["prompt"], gold=row["target"]) for row in own] for split, own in rows.items()}
 
