@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import gc
 import itertools
 import os
 import shutil
@@ -16,6 +15,7 @@ import pytest
 from hypothesis import settings
 
 from tests.durations import Durations, Recorder
+from tests.freezing import Freezing
 from tests.rotation import Rotation
 
 settings.register_profile("rayflow", deadline=None)  # a busy machine is slow, not wrong
@@ -56,7 +56,7 @@ def pytest_configure(config: pytest.Config) -> None:
     folder = tempfile.mkdtemp(prefix="rayflow-cache-")
     os.environ["XDG_CACHE_HOME"] = folder
     config.add_cleanup(lambda: shutil.rmtree(folder, ignore_errors=True))
-    config.add_cleanup(gc.unfreeze)  # extension modules would report frozen objects as leaks
+    config.pluginmanager.register(Freezing())
     durations = Path(__file__).with_name("durations.json")
     config.pluginmanager.register(Durations(durations))
     if config.getoption("--store-durations"):
@@ -65,12 +65,6 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(Rotation(config.getoption("--turn")))
     if config.getoption("--all"):
         config.option.markexpr = ""
-
-
-def pytest_runtest_setup() -> None:
-    """rayflow collects garbage after a stage, which would visit all modules and collected tests, for seconds."""
-    gc.collect(1)
-    gc.freeze()
 
 
 @pytest.fixture(autouse=True, scope="session")

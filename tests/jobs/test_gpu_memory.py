@@ -4,7 +4,6 @@ Tiny models do the work, and each counts with the size of the real one. All stag
 hardest case: a worker of Ray Data or Ray Train returns its memory by ending.
 """
 
-import gc
 import json
 import weakref
 
@@ -150,13 +149,7 @@ def test_every_stage_starts_with_room(path, resident, tiny_model, tmp_path, monk
     if config.train.adapter:
         settings["train.adapter.base"] = "whole"
     device = simulate(path.stem, config, monkeypatch)
-    gc.freeze()  # every release collects garbage, which would visit all imported modules
-    monkeypatch.setattr(gc, "unfreeze", lambda: None)
-    try:
-        summary = json.loads((rayflow.run(path, settings).folder / "summary.json").read_text())
-    finally:
-        monkeypatch.undo()
-        gc.unfreeze()
+    summary = json.loads((rayflow.run(path, settings).folder / "summary.json").read_text())
     candidates = summary["choice"]["candidates"]
     assert candidates[2]["scale"] < 1 and "diverged" in candidates[3]["broken"] and summary["evaluation"]
     assert device.starts >= 3 and (device.reserved, device.engines) == (0, set())
