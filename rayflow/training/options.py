@@ -29,11 +29,12 @@ CHOSEN = ("zero_stage", "gradient_checkpointing", "micro_batch_tokens")
 _AUTO = "auto"
 ADAPTIVE: Final = "adaptive"
 """The learning rate that follows from `target_kl` (see `step_size`)."""
+_Rate = PositiveFloat | tuple[PositiveFloat, ...] | Literal["auto", "adaptive"]
 
 
-def _or_auto(kind: Any) -> BeforeValidator:
-    """Adds "auto" to a setting's JSON Schema. `TrainOptions` drops that value before the field is validated."""
-    return BeforeValidator(lambda value: value, json_schema_input_type=Literal["auto"] | kind)
+def _or_unset(kind: Any, unset: Any = Literal["auto"]) -> BeforeValidator:
+    """Adds `unset` to a setting's JSON Schema. `TrainOptions` drops that value before the field is validated."""
+    return BeforeValidator(lambda value: value, json_schema_input_type=unset | kind)
 
 
 Fault = Literal[
@@ -233,7 +234,7 @@ class TrainOptions(Options):
     loss: LossOptions = Field(default={"kind": "sigmoid_norm"}, validate_default=True)
     num_epochs: int = Field(default=1, ge=1)
     batch_size: int = Field(default=32, ge=1)
-    learning_rate: PositiveFloat | tuple[PositiveFloat, ...] | Literal["auto", "adaptive"] = 1e-5
+    learning_rate: Annotated[_Rate, _or_unset(_Rate, None)] = 1e-5
     target_kl: float = Field(default=0.5, gt=0)
     lr_scheduler: Literal["linear", "cosine", "constant"] = "linear"
     warmup_fraction: float = Field(default=0.1, ge=0, lt=1)
@@ -242,11 +243,11 @@ class TrainOptions(Options):
     optimizer: Literal["adamw", "adafactor"] = "adamw"
     precision: Precision | None = None
     rounding: Rounding = "stochastic"
-    micro_batch_tokens: Annotated[int, Field(ge=1), _or_auto(PositiveInt)] = 2048
-    gradient_checkpointing: Annotated[bool, _or_auto(bool)] = False
+    micro_batch_tokens: Annotated[int, Field(ge=1), _or_unset(PositiveInt)] = 2048
+    gradient_checkpointing: Annotated[bool, _or_unset(bool)] = False
     share_prompt: Literal["auto"] | bool = "auto"
     attention: Literal["sdpa", "flex"] = "sdpa"
-    zero_stage: Annotated[Literal[1, 2, 3], _or_auto(Literal[1, 2, 3])] = 1
+    zero_stage: Annotated[Literal[1, 2, 3], _or_unset(Literal[1, 2, 3])] = 1
     checkpoint_every_steps: int = Field(default=50, ge=0)
     keep_checkpoints: int = Field(default=2, ge=1)
     choose: ChoiceOptions | None = None
