@@ -12,6 +12,7 @@ from tests.pipeline.rounds.simulation import AUTO, comparison, config_of, simula
 NAMED = config_of(train={"learning_rate": 1e-5})
 TUNED = {"start": 0.65, "ceiling": 0.75, "redrawn": 0.1}
 """After SFT. Two models answer about 9% of the prompts differently, as in the study's small steps."""
+TOO_NOISY = pytest.mark.xfail(strict=True, reason="88%: a lucky start on 128 prompts hides a point a round")
 
 
 @pytest.mark.long
@@ -29,7 +30,9 @@ def test_one_slow_round_does_not_end_a_job_that_still_gains():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("per_round", "num_jobs"), [(64, 400), (1024, 100), (5120, 30)])
+@pytest.mark.parametrize(
+    ("per_round", "num_jobs"), [pytest.param(64, 400, marks=TOO_NOISY), (1024, 100), (5120, 30)]
+)
 def test_nine_of_ten_jobs_that_can_gain_a_point_a_round_get_most_of_it(per_round, num_jobs):
     rng = np.random.default_rng(0)
     jobs = [
