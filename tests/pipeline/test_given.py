@@ -252,9 +252,9 @@ def test_a_loss_over_pairs_needs_pairs(tmp_path, tiny_model):
 
 def test_raft_with_one_candidate_is_supervised_training_on_it(tmp_path, tiny_model):
     def train_on(name, rows, **changes):
-        plan = plan_of(
-            tmp_path, tiny_model, rows, name=name, seed=5, train={**SLIC, "loss": CROSS_ENTROPY}, **changes
-        )
+        # The default rate is adaptive only on a policy's own samples.
+        train = {**SLIC, "loss": CROSS_ENTROPY, "learning_rate": 1e-5}
+        plan = plan_of(tmp_path, tiny_model, rows, name=name, seed=5, train=train, **changes)
         groups = run(plan)
         history = read_metrics(plan.artifacts["train"].folder / "metrics.jsonl")
         return plan, [groups[i] for i in range(len(groups))], [line["loss"] for line in history]
