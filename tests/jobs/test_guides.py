@@ -33,7 +33,9 @@ def shrink(path, model, sft):
     if settings.get("source") == "targets":
         settings["train"] |= {"num_epochs": 20} | sft  # it starts from random weights
     else:  # the reward tells responses apart only if they use words of the tickets
-        settings["sample"]["engine"] = {"kind": "fake", "words": ["camera", "laptop", "router", "please"]}
+        # With few words most responses would be identical, and chance would break the limit on those.
+        words = "camera laptop router please tablet monitor printer keyboard headset account advice thanks"
+        settings["sample"]["engine"] = {"kind": "fake", "words": words.split()}
         settings["train"]["learning_rate"] = 1e-5
         settings["rounds"]["patience"] = 1
     path.write_text(yaml.safe_dump(settings))
