@@ -8,12 +8,12 @@ from __future__ import annotations
 import itertools
 import math
 import statistics
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from rayflow.config import RunConfig
 from rayflow.core.formatting import count, reward
-from rayflow.core.verdict_rules import Rule
+from rayflow.core.verdict_rules import LOSSES, Rule
 from rayflow.evaluation.verdict import Comparison, Outcome, losses_of, model_verdict
 from rayflow.pipeline.rounds.history import REWARD, START, History, Result, Round, Scores, Stop
 from rayflow.training.search import DIVERGED, NEGLIGIBLE_DRIFT
@@ -140,6 +140,8 @@ def next_round(config: RunConfig, history: History) -> Round:
         factor = max(tuning.rate_factor, last.scale) if last.is_best else tuning.rate_factor
         usual, is_compared = config.train.target_kl, last.best_reward is not None
         target = next_target(last, factor, usual, usual * (TARGET_GROWTH if is_compared else 1))
+        if factor >= 1:
+            target = _recovered(target, usual, results.values())
         return replace(round_, target_kl=target, stay_close=tuning.stay_close if history.is_auto else None)
     rate = tuning.learning_rate
     assert rate is not None
@@ -157,6 +159,21 @@ def next_round(config: RunConfig, history: History) -> Round:
         return replace(round_, learning_rate=rate, stay_close=tuning.stay_close)
     # A fixed number of rounds trains as configured, until that does harm.
     return replace(round_, learning_rate=rate if last.harm or last.scale < 1 else record.learning_rate)
+
+
+def _recovered(target: float, usual: float, results: Iterable[Result]) -> float:
+    """After a harmless round, a lowered target goes halfway back, but stays below any that was clearly too high.
+
+    A broken limit or a slight fall may have other causes than the step. Without this, it would stall the job for good.
+    """
+    too_high = (each.target_kl for each in results if each.target_kl and _was_too_large(each))
+    safe = min([usual, *(each / TARGET_GROWTH for each in too_high)])
+    return max(target, float(f"{math.sqrt(target * safe):.3g}"))
+
+
+def _was_too_large(result: Result) -> bool:
+    is_worse = bool(LOSSES.intersection(result.failed)) and Rule.NO_GAIN not in result.failed
+    return is_worse or result.scale < 1 or bool({DIVERGED, "max_drift"}.intersection(result.failed))
 
 
 def _has_learned(history: History) -> bool:

@@ -160,7 +160,7 @@ UNCLEAR, LOST = {"failed": ["no_gain"]}, {"failed": ["mean_loss"], "harm": "It l
         (1, {"is_best": True, "best_reward": None}, 1),
         (4, UNCLEAR, 2),
         (1, UNCLEAR, 1),
-        (1 / 4, UNCLEAR, 1 / 4),
+        (1 / 4, UNCLEAR, 1 / 2),
         (1 / 4, {"is_best": True}, 1),
         (1, LOST, 1 / 4),
         (1, {"is_best": True, "drift": 0.055, "scale": 0.9}, 0.81),
@@ -170,6 +170,24 @@ def test_the_target_grows_only_on_a_significant_gain(before, outcome, after):
     last = Result(**{"target_kl": before * USUAL, "best_reward": 0.0} | outcome)
     round_ = next_round(AUTO, history_of(last))
     assert round_.learning_rate is None and round_.target_kl == pytest.approx(after * USUAL, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    ("first", "targets"),
+    [
+        ({"failed": ["off_topic"], "harm": "It breaks off_topic."}, [1 / 64, 1 / 8, 0.354]),
+        ({"failed": ["no_gain", "mean_loss"], "harm": "It is probably worse."}, [1 / 64, 1 / 8, 0.354]),
+        (LOST, [1 / 64, 1 / 16, 1 / 8]),
+        ({"failed": ["diverged"], "harm": "It diverged."}, [1 / 64, 1 / 16, 1 / 8]),
+    ],
+)
+def test_harmless_rounds_raise_a_lowered_target_but_not_to_one_that_was_clearly_too_high(first, targets):
+    broken = {"failed": ["off_topic"], "harm": "It breaks off_topic."}
+    results, found = [], [USUAL]
+    for outcome in (first, broken, broken, UNCLEAR, UNCLEAR):
+        results.append(Result(target_kl=found[-1], best_reward=0.0, **outcome))
+        found.append(next_round(AUTO, history_of(*results)).target_kl)
+    assert found[3:] == pytest.approx([USUAL * each for each in targets], rel=0.01)
 
 
 def scored(reward, **more):
