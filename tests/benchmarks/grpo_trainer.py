@@ -1,4 +1,4 @@
-"""The other side of `grpo`: TRL's GRPOTrainer in a process of its own."""
+"""The other side of `grpo`: TRL's GRPOTrainer in a process of its own, on one core. Its seconds are CPU time."""
 
 from __future__ import annotations
 
@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import psutil
 
 from rayflow.config import RunConfig, load_config
 from rayflow.core.options import build
@@ -74,10 +73,17 @@ def colocate_on_cpu(dtype: str) -> None:
     utils.dispatch_cpu_unquantized_gemm = pack_and_keep
 
 
-def train(config: RunConfig, num_prompts: int, num_points: int, prompts_per_step: int, **tuned: Any) -> None:
+def train(
+    config: RunConfig,
+    num_prompts: int,
+    num_points: int,
+    prompts_per_step: int,
+    timed_every: int | None = None,
+    **tuned: Any,
+) -> None:
     """The run directory gets the checkpoints, and `points.json` with their seconds and sampled responses.
 
-    `tuned` are settings of `GRPOConfig`.
+    `tuned` are settings of `GRPOConfig`. Only with `timed_every` are the seconds those of TRL's own passes.
     """
     hide_broken_packages()
     keep_freed_memory()  # as rayflow's workers do
@@ -85,17 +91,18 @@ def train(config: RunConfig, num_prompts: int, num_points: int, prompts_per_step
     import torch
     from datasets import Dataset
     from transformers import AutoTokenizer, TrainerCallback
-    from trl import GRPOConfig, GRPOTrainer
+    from trl import GRPOConfig
+
+    from tests.benchmarks.grpo_shortcut import ShortcutTrainer
 
     lines = Path(config.prompts.train.path).read_text(encoding="utf-8").splitlines()
     lines, num_steps = lines[: config.prompts.train.limit], num_prompts // prompts_per_step
     tokenizer, points = AutoTokenizer.from_pretrained(config.model), []
     prompts = [row.get("messages") or row["prompt"] for row in map(json.loads, lines)]
-    is_cpu, output = not torch.cuda.is_available(), Path(config.runs_dir, config.name)
+    output = Path(config.runs_dir, config.name)
     precision = config.train.precision or default_dtype(config.model)
-    dtype = computed_in(getattr(torch, precision), "cpu" if is_cpu else "cuda")
-    if is_cpu:
-        colocate_on_cpu(str(dtype).removeprefix("torch."))
+    dtype = computed_in(getattr(torch, precision), "cpu")
+    colocate_on_cpu(str(dtype).removeprefix("torch."))
     settings = partial(
         GRPOConfig,
         output_dir=str(output),
@@ -111,7 +118,7 @@ def train(config: RunConfig, num_prompts: int, num_points: int, prompts_per_step
         model_init_kwargs={"dtype": "float32"},
         bf16=dtype == torch.bfloat16,
         gradient_checkpointing=False,
-        use_cpu=is_cpu,
+        use_cpu=True,
         report_to=[],
         save_steps=math.ceil(num_steps / num_points),
         save_only_model=True,
@@ -126,13 +133,14 @@ def train(config: RunConfig, num_prompts: int, num_points: int, prompts_per_step
                 {
                     "model": str(output / f"checkpoint-{state.global_step}"),
                     "step": state.global_step,
-                    "seconds": round(time.time() - psutil.Process().create_time()),
+                    "seconds": round(time.process_time() + trainer.saved_seconds),
                     "responses": state.global_step * prompts_per_step * NUM_GENERATIONS,
                     "sampled_reward": round(float(np.mean([each["reward"] for each in since])), 3),
                 }
             )
 
-    trainer = GRPOTrainer(
+    trainer = ShortcutTrainer(
+        timed_every,
         model=config.model,
         reward_funcs=reward_function(config, tokenizer),
         args=settings(**tuned),

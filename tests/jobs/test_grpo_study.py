@@ -55,3 +55,36 @@ def test_the_validation_counts_towards_the_sampled_responses():
         rounds=[Round(number=1, result=result), Round(number=2)],
     )
     assert sampled_responses(history) == 64 * 8 + 2 * 80
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("loss_type", ["grpo", "dapo"])
+def test_the_shortcut_trains_the_same_weights_as_trls_own_passes(tiny_model, tmp_path, loss_type):
+    import torch
+    from datasets import Dataset
+    from trl import GRPOConfig
+
+    from tests.benchmarks.grpo_shortcut import ShortcutTrainer
+
+    def reward(prompts, completion_ids, **_):
+        """One prompt has no advantages."""
+        return [(prompt != "a") * (ids[0] % 3) for prompt, ids in zip(prompts, completion_ids, strict=True)]
+
+    def update(timed_every):
+        settings = GRPOConfig(
+            **{"output_dir": str(tmp_path), "use_cpu": True, "bf16": False, "report_to": []},
+            **{"optim": "sgd", "learning_rate": 0.1, "max_steps": 2, "save_strategy": "no"},
+            **{"num_generations": 4, "per_device_train_batch_size": 4, "gradient_accumulation_steps": 3},
+            **{"max_completion_length": 6, "loss_type": loss_type, "gradient_checkpointing": False},
+            generation_kwargs={"top_k": 3},
+        )
+        prompts = Dataset.from_dict({"prompt": ["a", "the cat sat", "a dog"]})
+        trainer = ShortcutTrainer(
+            timed_every, model=tiny_model, reward_funcs=reward, args=settings, train_dataset=prompts
+        )
+        start = torch.nn.utils.parameters_to_vector(trainer.model.parameters()).detach()
+        trainer.train()
+        return torch.nn.utils.parameters_to_vector(trainer.model.parameters()).detach() - start
+
+    plain, short = update(1), update(None)
+    assert plain.norm() > 0.01 and (short - plain).norm() < 1e-3 * plain.norm()
