@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class ApoZero:
+class ApoZero(PairLoss):
     """1 - s(gamma a) + s(gamma b) for every pair, a = L_w - R_w, b = L_l - R_l, s the logistic function.
 
     DPO looks at a - b alone; here both likelihoods are anchored to the reference's. That is right where the chosen
@@ -36,16 +36,12 @@ class ApoZero:
         gamma: float = Field(default=0.05, gt=0)
         good_above: float | None = None
 
-    unit: Literal["pairs", "responses"] = "pairs"
-    uses_reference = True
-    uses_rewards = False
+    options: Config
     uses_rejected = True
-    uses_targets = False
-    uses_unpaired = False
     separable = True
 
     def __init__(self, options: Config) -> None:
-        self.gamma, self.good_above = options.gamma, options.good_above
+        super().__init__(options)
         if options.good_above is not None:
             self.unit = "responses"
             self.uses_rewards = self.uses_unpaired = True
@@ -54,11 +50,11 @@ class ApoZero:
         """Loss of every pair [p] or response [m]: float32."""
         import torch
 
-        likelier = (self.gamma * (inputs.logprobs - inputs.ref_logprobs.detach())).sigmoid()
-        if self.good_above is None:
+        likelier = (self.options.gamma * inputs.log_ratios).sigmoid()
+        if self.options.good_above is None:
             chosen, rejected = inputs.pairs.unbind(dim=1)
             return 1 - likelier[chosen] + likelier[rejected]
-        is_good = inputs.rewards > self.good_above
+        is_good = inputs.rewards > self.options.good_above
         if inputs.unfinished is not None:
             is_good = is_good & ~inputs.unfinished
         losses = torch.where(is_good, 1 - likelier, likelier)

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, Protocol, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
-from rayflow.core.options import KindOptions, declared
+from rayflow.core.options import declared
 from rayflow.errors import StageError
 
 if TYPE_CHECKING:
@@ -73,6 +73,15 @@ class LossInputs:
     sampler_logprobs: Tensor | None = None
 
     @property
+    def log_ratios(self) -> Tensor:
+        """[m] float32, nats: L - R, the policy's log-probabilities minus the reference's."""
+        return self.logprobs - self.ref_logprobs.detach()
+
+    def margins(self, values: Tensor) -> Tensor:
+        """[p]: of `values` [m], each pair's chosen one minus its rejected one."""
+        return values[self.pairs[:, 0]] - values[self.pairs[:, 1]]
+
+    @property
     def num_groups(self) -> int:
         """g."""
         return len(self.targets)
@@ -83,11 +92,11 @@ class LossInputs:
         return {"pairs": len(self.pairs), "responses": len(self.logprobs), "groups": self.num_groups}
 
 
-class Loss(Protocol):
-    """What every loss offers.
+@dataclass(eq=False, repr=False)
+class _Declaration:
+    """What a loss may declare, as class attributes, or as instance attributes where an option decides.
 
     Attributes:
-        Config: its settings.
         unit: what one item of the result is. The trainer divides the sum of the items by the number of such
             units in the global batch, so the gradient does not depend on workers or accumulation.
         uses_reference: reads `ref_logprobs`.
@@ -95,9 +104,6 @@ class Loss(Protocol):
         uses_targets: reads `targets`.
         uses_unpaired: reads responses that are neither in a pair nor a target. The others' results do not depend
             on them, so they are left out of the batch, and the reference does not compute them.
-
-    These are class attributes, or instance attributes where an option decides. What follows may be left out:
-
         uses_quantiles: reads `quantiles`.
         uses_tokens: reads `token_logprobs` and `token_responses`.
         uses_sampler: reads `sampler_logprobs` too. The sample stage then stores them.
@@ -120,17 +126,41 @@ class Loss(Protocol):
             `loss/NAME`, from the sums that a method `part_sums(inputs)` returns, [parts] without a gradient.
     """
 
-    Config: type[KindOptions]
-    unit: Literal["pairs", "responses", "groups"]
-    uses_reference: bool
-    uses_rewards: bool
-    uses_targets: bool
-    uses_unpaired: bool
+    unit: str | None = None
+    uses_reference: bool = True
+    uses_rewards: bool = False
+    uses_targets: bool = False
+    uses_unpaired: bool = True
+    uses_quantiles: bool = False
+    uses_tokens: bool = False
+    uses_sampler: bool = False
+    uses_rejected: bool | None = None
+    imitates: bool | None = None
+    imitates_chosen: bool = False
+    mostly_imitates: bool = False
+    separable: bool = False
+    part_units: Mapping[str, str] | None = None
+    top_margin_fraction: float | None = None
 
-    def __init__(self, options: KindOptions) -> None: ...
+
+class Loss(_Declaration):
+    """A loss has its settings in a nested `Config`. A plugin gets these defaults also without this base class."""
+
+    unit: str
+
+    def __init__(self, options: Any) -> None:
+        self.options = options
 
     def __call__(self, inputs: LossInputs) -> LossResult:
         """Loss of every item: [items] float32. It may come with metrics."""
+        raise NotImplementedError
+
+
+class PairLoss(Loss):
+    """A loss with one item for each pair, which reads no other responses."""
+
+    unit = "pairs"
+    uses_unpaired = False
 
 
 @dataclass(frozen=True)
@@ -158,27 +188,6 @@ class Needs:
     def scores(self) -> bool:
         """Whether the responses must have been scored."""
         return self.rewards or self.quantiles
-
-
-@dataclass(frozen=True)
-class _Declaration:
-    """The attributes of `Loss`, with what holds for a loss without them."""
-
-    unit: str | None = None
-    uses_reference: bool = True
-    uses_rewards: bool = False
-    uses_targets: bool = False
-    uses_unpaired: bool = True
-    uses_quantiles: bool = False
-    uses_tokens: bool = False
-    uses_sampler: bool = False
-    uses_rejected: bool | None = None
-    imitates: bool | None = None
-    imitates_chosen: bool = False
-    mostly_imitates: bool = False
-    separable: bool = False
-    part_units: Mapping[str, str] | None = None
-    top_margin_fraction: float | None = None
 
 
 def needs(loss: Loss) -> Needs:
@@ -211,7 +220,7 @@ def needs(loss: Loss) -> Needs:
 def _inherits(loss: Loss, name: str) -> bool:
     """Whether a base class has an attribute that the loss's own class does not repeat."""
     own, *bases = type(loss).__mro__
-    return name not in vars(own) and any(name in vars(base) for base in bases)
+    return name not in vars(own) and any(name in vars(base) for base in bases if base is not _Declaration)
 
 
 def loss_items(loss: Loss, inputs: LossInputs) -> Tensor:
@@ -269,5 +278,5 @@ def implicit_rewards(loss: Loss, inputs: LossInputs, gamma: float) -> Tensor:
     if own is not None:
         return own(inputs).detach()
     if needs(loss).reference:
-        return gamma * (inputs.logprobs - inputs.ref_logprobs).detach()
+        return gamma * inputs.log_ratios.detach()
     return gamma * inputs.logprobs.detach()

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class BradleyTerry:
+class BradleyTerry(PairLoss):
     """log(1 + exp(-(s_w - s_l))) for every pair, s the score of the model that is trained (`logprobs` holds it).
 
     The negative log-likelihood of the labels if the chosen one wins with probability sigmoid(s_w - s_l).
@@ -26,15 +26,8 @@ class BradleyTerry:
 
         kind: str = "bradley_terry"
 
-    unit: Literal["pairs"] = "pairs"
     uses_reference = False
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        pass
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32. The gradient with respect to s_w is -sigmoid(s_l - s_w)."""

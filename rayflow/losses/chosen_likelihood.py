@@ -6,17 +6,17 @@ nearly the same. So this is added to it, as a part of a `weighted_sum`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 from rayflow.losses.groups import sum_by_group
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class ChosenLikelihood:
+class ChosenLikelihood(PairLoss):
     """-L_w / |y_w| for every pair; where a prompt has several pairs, the mean over its different chosen responses.
 
     So a response that is chosen in seven pairs counts once, and the term's weight beside a loss over pairs does not
@@ -30,16 +30,9 @@ class ChosenLikelihood:
 
         kind: str = "chosen_likelihood"
 
-    unit: Literal["pairs"] = "pairs"
     uses_reference = False
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
     imitates_chosen = True
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        pass
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32."""

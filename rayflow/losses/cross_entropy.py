@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import Loss, LossInputs
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class CrossEntropy:
+class CrossEntropy(Loss):
     """-L for every response of every group, or -L / n_tokens.
 
     Summed, a response counts by its length; `length_normalized` lets every response count the same. Neither is
@@ -31,16 +31,11 @@ class CrossEntropy:
         kind: str = "cross_entropy"
         length_normalized: bool = False
 
-    unit: Literal["responses"] = "responses"
+    options: Config
+    unit = "responses"
     uses_reference = False
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = True
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        self.length_normalized = options.length_normalized
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every response: [m] float32."""
-        return -inputs.logprobs / inputs.num_tokens if self.length_normalized else -inputs.logprobs
+        return -inputs.logprobs / inputs.num_tokens if self.options.length_normalized else -inputs.logprobs

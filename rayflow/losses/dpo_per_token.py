@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class DpoPerToken:
+class DpoPerToken(PairLoss):
     """log(1 + exp(-gamma ((L_w - R_w) / |y_w| - (L_l - R_l) / |y_l|))) for every pair.
 
     A long response counts no more than a short one, and the margin of thousands of tokens does not saturate the
@@ -32,24 +32,16 @@ class DpoPerToken:
         kind: str = "dpo_per_token"
         gamma: float = Field(default=5.0, gt=0)
 
-    unit: Literal["pairs"] = "pairs"
-    uses_reference = True
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
+    options: Config
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma = options.gamma
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32."""
         from torch.nn.functional import softplus
 
         score = self.implicit_rewards(inputs)
-        chosen, rejected = inputs.pairs.unbind(dim=1)
-        return softplus(score[rejected] - score[chosen])
+        return softplus(-inputs.margins(score))
 
     def implicit_rewards(self, inputs: LossInputs) -> Tensor:
         """[m] float32: gamma (L - R) / |y|."""
-        return self.gamma * (inputs.logprobs - inputs.ref_logprobs.detach()) / inputs.num_tokens
+        return self.options.gamma * inputs.log_ratios / inputs.num_tokens

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class Hinge:
+class Hinge(PairLoss):
     """max(0, 1 - gamma (L_w - L_l)) for every pair; TRL's `hinge` is `hinge_norm` here.
 
     Source: RSO (arXiv:2309.06657) Eq 9.
@@ -30,17 +30,10 @@ class Hinge:
         kind: str = "hinge"
         gamma: float = Field(default=0.05, gt=0)
 
-    unit: Literal["pairs"] = "pairs"
+    options: Config
     uses_reference = False
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma = options.gamma
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32. The gradient with respect to L_w is -gamma while it is positive."""
-        chosen, rejected = inputs.pairs.unbind(dim=1)
-        return (1 - self.gamma * (inputs.logprobs[chosen] - inputs.logprobs[rejected])).clamp(min=0)
+        return (1 - self.options.gamma * inputs.margins(inputs.logprobs)).clamp(min=0)

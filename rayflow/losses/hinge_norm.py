@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class HingeNorm:
+class HingeNorm(PairLoss):
     """max(0, 1 - gamma D) for every pair, D = (L_w - R_w) - (L_l - R_l).
 
     Source: RSO (arXiv:2309.06657) section 3.3.
@@ -30,18 +30,9 @@ class HingeNorm:
         kind: str = "hinge_norm"
         gamma: float = Field(default=0.05, gt=0)
 
-    unit: Literal["pairs"] = "pairs"
-    uses_reference = True
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
+    options: Config
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma = options.gamma
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32. The gradient with respect to L_w is -gamma while D < 1 / gamma."""
-        ratio = inputs.logprobs - inputs.ref_logprobs.detach()
-        chosen, rejected = inputs.pairs.unbind(dim=1)
-        return (1 - self.gamma * (ratio[chosen] - ratio[rejected])).clamp(min=0)
+        return (1 - self.options.gamma * inputs.margins(inputs.log_ratios)).clamp(min=0)

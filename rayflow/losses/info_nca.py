@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import Loss, LossInputs
 from rayflow.losses.groups import log_softmax_by_group, sum_by_group, target_shares
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ class ContrastiveOptions(KindOptions):
     beta: float = Field(default=0.5, gt=0)
 
 
-class InfoNca:
+class InfoNca(Loss):
     """-sum_i t_i log softmax(v)_i for every group, v = gamma (L - R), t = softmax(r / beta).
 
     With two responses and all of t on one of them it is DPO.
@@ -40,17 +40,12 @@ class InfoNca:
 
         kind: str = "info_nca"
 
-    unit: Literal["groups"] = "groups"
-    uses_reference = True
+    options: Config
+    unit = "groups"
     uses_rewards = True
-    uses_targets = False
-    uses_unpaired = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma, self.beta = options.gamma, options.beta
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every group: [g] float32."""
-        v = self.gamma * (inputs.logprobs - inputs.ref_logprobs.detach())
-        target = target_shares(inputs, self.beta).to(v.dtype)
+        v = self.options.gamma * inputs.log_ratios
+        target = target_shares(inputs, self.options.beta).to(v.dtype)
         return sum_by_group(-target * log_softmax_by_group(v, inputs), inputs.groups, inputs.num_groups)

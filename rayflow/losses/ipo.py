@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class Ipo:
+class Ipo(PairLoss):
     """(D - 1 / (2 gamma))^2 for every pair, D = (L_w - R_w) - (L_l - R_l).
 
     DPO widens the margin of a pair whose label is certain without end; here it stops at 1 / (2 gamma) nats.
@@ -34,27 +34,17 @@ class Ipo:
         gamma: float = Field(default=0.05, gt=0)
         length_normalized: bool = False
 
-    unit: Literal["pairs"] = "pairs"
-    uses_reference = True
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
+    options: Config
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma, self.length_normalized = options.gamma, options.length_normalized
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32. The gradient with respect to L_w is 2 (D - 1 / (2 gamma))."""
-        ratio = self._ratio(inputs)
-        chosen, rejected = inputs.pairs.unbind(dim=1)
-        return (ratio[chosen] - ratio[rejected] - 1 / (2 * self.gamma)) ** 2
+        return (inputs.margins(self._ratio(inputs)) - 1 / (2 * self.options.gamma)) ** 2
 
     def implicit_rewards(self, inputs: LossInputs) -> Tensor:
         """[m] float32: gamma times the log-ratio, per token where the loss takes it so."""
-        return self.gamma * self._ratio(inputs)
+        return self.options.gamma * self._ratio(inputs)
 
     def _ratio(self, inputs: LossInputs) -> Tensor:
         """[m]: L - R, or its mean over the tokens."""
-        ratio = inputs.logprobs - inputs.ref_logprobs.detach()
-        return ratio / inputs.num_tokens if self.length_normalized else ratio
+        return inputs.log_ratios / (inputs.num_tokens if self.options.length_normalized else 1)

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Literal
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import Loss, LossInputs
 from rayflow.losses.groups import ranked_pairs, sum_by_group
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class LipoLambda:
+class LipoLambda(Loss):
     """Sum over psi_i > psi_j of Delta_ij log(1 + exp(-(s_i - s_j))) for every group, s = gamma (L - R).
 
     Delta_ij = |G_i - G_j| |1/D_i - 1/D_j| with the gain G = 2^psi - 1 and the discount D = log2(1 + rank), the
@@ -42,20 +42,15 @@ class LipoLambda:
         gamma: float = Field(default=0.05, gt=0)
         labels: Literal["win_probability", "reward"] = "win_probability"
 
-    unit: Literal["groups"] = "groups"
-    uses_reference = True
+    options: Config
+    unit = "groups"
     uses_rewards = True
-    uses_targets = False
-    uses_unpaired = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma, self.labels = options.gamma, options.labels
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every group: [g] float32."""
         from torch.nn.functional import softplus
 
-        scores = self.gamma * (inputs.logprobs - inputs.ref_logprobs.detach())
+        scores = self.options.gamma * inputs.log_ratios
         better, worse = ranked_pairs(inputs)
         gains = self._labels(inputs).exp2()
         weights = (gains[better] - gains[worse]).abs() * discount_gaps(
@@ -66,7 +61,7 @@ class LipoLambda:
 
     def _labels(self, inputs: LossInputs) -> Tensor:
         """[m]: psi."""
-        if self.labels == "reward":
+        if self.options.labels == "reward":
             return inputs.rewards
         same = (inputs.groups[:, None] == inputs.groups).to(inputs.rewards.dtype)
         wins = (inputs.rewards[:, None] - inputs.rewards).sigmoid()

@@ -8,18 +8,18 @@ rewards vary most, and HelpSteer2-Preference (arXiv:2410.01257) weights a pair b
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class MarginDpoNll:
+class MarginDpoNll(PairLoss):
     """max(0, r_w - r_l) (log(1 + exp(-gamma ((L_w - R_w) - (L_l - R_l)))) - nll_weight L_w / n) for every pair.
 
     n is the chosen response's length, or `nll_tokens` if that is less. The train stage has divided the rewards by the
@@ -44,25 +44,20 @@ class MarginDpoNll:
         nll_tokens: int | None = Field(default=20, gt=0)
         top_fraction: float = Field(default=0.5, gt=0, le=1)
 
-    unit: Literal["pairs"] = "pairs"
-    uses_reference = True
+    options: Config
     uses_rewards = True
-    uses_targets = False
-    uses_unpaired = False
     imitates_chosen = True
     separable = True
 
     def __init__(self, options: Config) -> None:
-        self.gamma, self.nll_weight, self.nll_tokens = options.gamma, options.nll_weight, options.nll_tokens
+        super().__init__(options)
         self.top_margin_fraction = options.top_fraction
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32."""
         from torch.nn.functional import softplus
 
-        ratios = inputs.logprobs - inputs.ref_logprobs.detach()
-        chosen, rejected = inputs.pairs.unbind(dim=1)
-        margins = (inputs.rewards[chosen] - inputs.rewards[rejected]).clamp(min=0).to(ratios.dtype)
-        dpo = softplus(self.gamma * (ratios[rejected] - ratios[chosen]))
-        lengths = inputs.num_tokens.clamp(min=1, max=self.nll_tokens)
-        return margins * (dpo - self.nll_weight * (inputs.logprobs / lengths)[chosen])
+        margins = inputs.margins(inputs.rewards).clamp(min=0).to(inputs.logprobs.dtype)
+        dpo = softplus(-self.options.gamma * inputs.margins(inputs.log_ratios))
+        lengths = inputs.num_tokens.clamp(min=1, max=self.options.nll_tokens)
+        return margins * (dpo - self.options.nll_weight * (inputs.logprobs / lengths)[inputs.pairs[:, 0]])

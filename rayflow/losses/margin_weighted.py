@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Literal
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class MarginWeighted:
+class MarginWeighted(PairLoss):
     """`sigmoid_norm` with the margin M = r_w - r_l of every pair; D = (L_w - R_w) - (L_l - R_l).
 
     offset: log(1 + exp(-(gamma D - alpha M))): a pair must win by more, the larger its margin. A margin below 0
@@ -44,28 +44,20 @@ class MarginWeighted:
         alpha: float = Field(default=1.0, ge=0)
         margin: Literal["offset", "log_offset", "weight"] = "offset"
 
-    unit: Literal["pairs"] = "pairs"
-    uses_reference = True
+    options: Config
     uses_rewards = True
-    uses_targets = False
-    uses_unpaired = False
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma, self.alpha, self.margin = options.gamma, options.alpha, options.margin
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32."""
         import torch
         from torch.nn.functional import softplus
 
-        ratio = inputs.logprobs - inputs.ref_logprobs.detach()
-        chosen, rejected = inputs.pairs.unbind(dim=1)
-        scaled = self.gamma * (ratio[chosen] - ratio[rejected])
-        margin = inputs.rewards[chosen] - inputs.rewards[rejected]
-        if self.margin == "weight":
-            return self.alpha * margin.clamp(min=0) * softplus(-scaled)
-        if self.margin == "offset":
-            return softplus(self.alpha * margin - scaled)
+        scaled = self.options.gamma * inputs.margins(inputs.log_ratios)
+        margin = inputs.margins(inputs.rewards)
+        if self.options.margin == "weight":
+            return self.options.alpha * margin.clamp(min=0) * softplus(-scaled)
+        if self.options.margin == "offset":
+            return softplus(self.options.alpha * margin - scaled)
         log = margin.clamp(min=torch.finfo(margin.dtype).tiny).log()
-        return softplus(self.alpha * log - scaled) * (margin > 0)
+        return softplus(self.options.alpha * log - scaled) * (margin > 0)

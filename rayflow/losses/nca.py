@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import Loss, LossInputs
 from rayflow.losses.groups import sum_by_group, target_shares
 from rayflow.losses.info_nca import ContrastiveOptions
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 
-class Nca:
+class Nca(Loss):
     """sum_i t_i log(1 + exp(-v_i)) + mean_i log(1 + exp(v_i)) for every group, with the v and t of InfoNCA.
 
     InfoNCA compares the responses with each other, and may lower the likelihood of all of them, as DPO does.
@@ -25,21 +25,16 @@ class Nca:
 
         kind: str = "nca"
 
-    unit: Literal["groups"] = "groups"
-    uses_reference = True
+    options: Config
+    unit = "groups"
     uses_rewards = True
-    uses_targets = False
-    uses_unpaired = True
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma, self.beta = options.gamma, options.beta
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every group: [g] float32."""
         from torch.nn.functional import softplus
 
-        v = self.gamma * (inputs.logprobs - inputs.ref_logprobs.detach())
-        target = target_shares(inputs, self.beta).to(v.dtype)
+        v = self.options.gamma * inputs.log_ratios
+        target = target_shares(inputs, self.options.beta).to(v.dtype)
         size = sum_by_group(v.new_ones(len(v)), inputs.groups, inputs.num_groups)[inputs.groups]
         return sum_by_group(target * softplus(-v) + softplus(v) / size, inputs.groups, inputs.num_groups)

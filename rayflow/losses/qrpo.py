@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import Loss, LossInputs
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class Qrpo:
+class Qrpo(Loss):
     """(q - c - gamma (L - R))^2 for every response; q is the quantile of its reward among the reference's samples.
 
     The policy that maximises E[r] - gamma KL has gamma log(pi / pi_ref) = r - gamma log Z. Z is unknown for a reward
@@ -38,22 +38,20 @@ class Qrpo:
         kind: str = "qrpo"
         gamma: float = Field(default=0.003, gt=0)
 
-    unit: Literal["responses"] = "responses"
-    uses_reference = True
-    uses_rewards = False
+    options: Config
+    unit = "responses"
     uses_quantiles = True
     uses_rejected = True
-    uses_targets = False
-    uses_unpaired = True
     separable = True
 
     def __init__(self, options: Config) -> None:
-        self.gamma = options.gamma
+        super().__init__(options)
         # The same as gamma log(gamma (e^(1/gamma) - 1)), whose exponential overflows below 0.0014.
-        self.log_partition = self.gamma * (math.log(self.gamma) + math.log1p(-math.exp(-1 / self.gamma))) + 1
+        self.log_partition = (
+            options.gamma * (math.log(options.gamma) + math.log1p(-math.exp(-1 / options.gamma))) + 1
+        )
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every response: [m] float32."""
         assert inputs.quantiles is not None  # since the loss declares them
-        ratio = inputs.logprobs - inputs.ref_logprobs.detach()
-        return (inputs.quantiles - self.log_partition - self.gamma * ratio) ** 2
+        return (inputs.quantiles - self.log_partition - self.options.gamma * inputs.log_ratios) ** 2

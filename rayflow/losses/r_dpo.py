@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class RDpo:
+class RDpo(PairLoss):
     """log(1 + exp(-(gamma D + alpha (|y_w| - |y_l|)))) for every pair; D = (L_w - R_w) - (L_l - R_l).
 
     The sign: the policy that maximises E[r - alpha |y|] - gamma KL has r = gamma log(pi / pi_ref) + alpha |y| + c,
@@ -35,21 +35,12 @@ class RDpo:
         gamma: float = Field(default=0.05, gt=0)
         alpha: float = Field(default=0.01, ge=0)
 
-    unit: Literal["pairs"] = "pairs"
-    uses_reference = True
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
+    options: Config
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma, self.alpha = options.gamma, options.alpha
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32."""
         from torch.nn.functional import softplus
 
-        ratio = inputs.logprobs - inputs.ref_logprobs.detach()
-        score = self.gamma * ratio + self.alpha * inputs.num_tokens
-        chosen, rejected = inputs.pairs.unbind(dim=1)
-        return softplus(score[rejected] - score[chosen])
+        score = self.options.gamma * inputs.log_ratios + self.options.alpha * inputs.num_tokens
+        return softplus(-inputs.margins(score))

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import Loss, LossInputs
 from rayflow.losses.groups import best_logprobs, ranked_pairs, sum_by_group
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class Rrhf:
+class Rrhf(Loss):
     """Sum over r_i < r_j of max(0, p_i - p_j), minus L_best, for every group; p = L / n_tokens.
 
     The pairs come from the rewards, never from the pair list; equal rewards are not ranked. L_best is summed over
@@ -26,15 +26,10 @@ class Rrhf:
 
         kind: str = "rrhf"
 
-    unit: Literal["groups"] = "groups"
+    unit = "groups"
     uses_reference = False
     uses_rewards = True
-    uses_targets = False
-    uses_unpaired = True
     imitates_chosen = True
-
-    def __init__(self, options: Config) -> None:
-        pass
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every group: [g] float32."""

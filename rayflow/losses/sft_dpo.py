@@ -5,7 +5,7 @@ DPO alone learns only the difference between two accepted responses, and nothing
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
@@ -34,20 +34,12 @@ class SftDpo(DpoPerToken):
         kind: str = "sft_dpo"
         dpo_weight: float = Field(default=0.1, gt=0)
 
-    unit: Literal["pairs"] = "pairs"
-    uses_reference = True
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
+    options: Config
     imitates_chosen = True
     mostly_imitates = True
     separable = True
 
-    def __init__(self, options: Config) -> None:
-        super().__init__(options)
-        self.dpo_weight = options.dpo_weight
-
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32."""
         likelihood = (inputs.logprobs / inputs.num_tokens)[inputs.pairs[:, 0]]
-        return self.dpo_weight * super().__call__(inputs) - likelihood
+        return self.options.dpo_weight * super().__call__(inputs) - likelihood

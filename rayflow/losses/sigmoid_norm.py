@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field, model_validator
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class SigmoidNorm:
+class SigmoidNorm(PairLoss):
     """sp(-gamma D) for every pair, D = (L_w - R_w) - (L_l - R_l), sp(z) = log(1 + exp(z)).
 
     Labels may be wrong, or hardly certain. A label that holds with probability p only has the loss
@@ -50,30 +50,24 @@ class SigmoidNorm:
                 raise ValueError("'noise' and 'label_temperature' are two ways to soften the labels: set one")
             return self
 
-    unit: Literal["pairs"] = "pairs"
-    uses_reference = True
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
+    options: Config
     separable = True
 
     def __init__(self, options: Config) -> None:
-        self.gamma, self.noise, self.correct = options.gamma, options.noise, options.correct
-        self.label_temperature = options.label_temperature
+        super().__init__(options)
         self.uses_rewards = options.label_temperature is not None
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32. For certain labels its gradient in L_w is -gamma sigmoid(-gamma D)."""
         from torch.nn.functional import softplus
 
-        ratio = inputs.logprobs - inputs.ref_logprobs.detach()
-        chosen, rejected = inputs.pairs.unbind(dim=1)
-        z = self.gamma * (ratio[chosen] - ratio[rejected])
+        z = self.options.gamma * inputs.margins(inputs.log_ratios)
         right, wrong = softplus(-z), softplus(z)  # stable for any finite margin
-        if self.label_temperature is not None:
-            margin = inputs.rewards[chosen] - inputs.rewards[rejected]
-            certainty = (margin / self.label_temperature).sigmoid()
+        if self.options.label_temperature is not None:
+            margin = inputs.margins(inputs.rewards)
+            certainty = (margin / self.options.label_temperature).sigmoid()
             return certainty * right + (1 - certainty) * wrong
-        if self.correct:
-            return ((1 - self.noise) * right - self.noise * wrong) / (1 - 2 * self.noise)
-        return (1 - self.noise) * right + self.noise * wrong if self.noise else right
+        noise = self.options.noise
+        if self.options.correct:
+            return ((1 - noise) * right - noise * wrong) / (1 - 2 * noise)
+        return (1 - noise) * right + noise * wrong if noise else right

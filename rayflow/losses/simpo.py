@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class SimPo:
+class SimPo(PairLoss):
     """log(1 + exp(-(gamma L_w / |y_w| - gamma L_l / |y_l| - target_margin))) for every pair.
 
     Naming: `gamma` scales log-probabilities here as in every other loss of this project. The paper calls that
@@ -34,24 +34,17 @@ class SimPo:
         gamma: float = Field(default=2.0, gt=0)
         target_margin: float = Field(default=1.0, ge=0)
 
-    unit: Literal["pairs"] = "pairs"
+    options: Config
     uses_reference = False
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
     separable = True
-
-    def __init__(self, options: Config) -> None:
-        self.gamma, self.target_margin = options.gamma, options.target_margin
 
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32."""
         from torch.nn.functional import softplus
 
         score = self.implicit_rewards(inputs)
-        chosen, rejected = inputs.pairs.unbind(dim=1)
-        return softplus(self.target_margin - (score[chosen] - score[rejected]))
+        return softplus(self.options.target_margin - inputs.margins(score))
 
     def implicit_rewards(self, inputs: LossInputs) -> Tensor:
         """[m] float32: gamma L / |y|."""
-        return self.gamma * inputs.logprobs / inputs.num_tokens
+        return self.options.gamma * inputs.logprobs / inputs.num_tokens

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Literal
 from pydantic import Field
 
 from rayflow.core.options import KindOptions
-from rayflow.losses.base import LossInputs
+from rayflow.losses.base import LossInputs, PairLoss
 from rayflow.losses.groups import best_logprobs, sum_by_group
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 
-class Slic:
+class Slic(PairLoss):
     """max(0, delta - L_w + L_l) for every pair, and -lambda L_ref once for every group.
 
     The unit is the pair, so a group's -lambda L_ref is divided evenly among its pairs: the items of a group with
@@ -40,15 +40,12 @@ class Slic:
         regularization: float = Field(default=0.0, ge=0)
         y_ref: Literal["target", "best"] = "target"
 
-    unit: Literal["pairs"] = "pairs"
+    options: Config
     uses_reference = False
-    uses_rewards = False
-    uses_targets = False
-    uses_unpaired = False
     separable = True
 
     def __init__(self, options: Config) -> None:
-        self.delta, self.regularization, self.y_ref = options.delta, options.regularization, options.y_ref
+        super().__init__(options)
         regularized = options.regularization > 0
         self.uses_rewards = self.uses_unpaired = self.imitates_chosen = (
             regularized and options.y_ref == "best"
@@ -58,16 +55,16 @@ class Slic:
     def __call__(self, inputs: LossInputs) -> Tensor:
         """Loss of every pair: [p] float32. The gradient with respect to L_w is -1 while the hinge is positive."""
         chosen, rejected = inputs.pairs.unbind(dim=1)
-        hinge = (self.delta - inputs.logprobs[chosen] + inputs.logprobs[rejected]).clamp(min=0)
-        if not self.regularization:
+        hinge = (self.options.delta - inputs.logprobs[chosen] + inputs.logprobs[rejected]).clamp(min=0)
+        if not self.options.regularization:
             return hinge
         owner = inputs.groups[chosen]
         num_pairs = sum_by_group(hinge.new_ones(len(hinge)), owner, inputs.num_groups)
-        return hinge - self.regularization * (self._toward(inputs) / num_pairs.clamp(min=1))[owner]
+        return hinge - self.options.regularization * (self._toward(inputs) / num_pairs.clamp(min=1))[owner]
 
     def _toward(self, inputs: LossInputs) -> Tensor:
         """[g] float32, nats: L_ref of every group."""
-        if self.y_ref == "best":
+        if self.options.y_ref == "best":
             return best_logprobs(inputs)
         present = inputs.targets >= 0
         return inputs.logprobs[inputs.targets.clamp(min=0)].where(present, inputs.logprobs.new_zeros(()))

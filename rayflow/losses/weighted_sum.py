@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 from pydantic import Field, model_validator
 
@@ -34,7 +34,7 @@ class Part(Options):
     weight: float = Field(default=1.0, gt=0)
 
 
-class WeightedSum:
+class WeightedSum(Loss):
     """sum_k w_k mean(items of loss k), each mean over the pairs, responses or groups of the whole batch.
 
     So a weight means the same however many pairs a prompt has, and a sum of one part is that part. It reads what any
@@ -69,16 +69,10 @@ class WeightedSum:
                 )
             return self
 
-    unit: Literal["pairs", "responses", "groups"] = "pairs"
-    uses_reference = True
-    uses_rewards = False
-    uses_quantiles = False
-    uses_rejected = True
-    uses_targets = False
-    uses_unpaired = True
     separable = False
 
     def __init__(self, options: Config) -> None:
+        super().__init__(options)
         self.losses: tuple[Loss, ...] = tuple(build("loss", part.loss) for part in options.parts)
         self.weights = tuple(part.weight for part in options.parts)
         self._gamma = getattr(options.parts[0].loss, "gamma", 1.0)

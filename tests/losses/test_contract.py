@@ -9,7 +9,6 @@ import torch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from rayflow.core.registry import FAMILIES
 from rayflow.errors import StageError
 from rayflow.losses.base import LossInputs, implicit_rewards, loss_items, needs
 from tests.losses.helpers import every_loss, inputs, make, random_inputs, value_and_gradient
@@ -36,7 +35,7 @@ def test_there_is_one_finite_item_per_unit(loss, seed):
 @every_loss
 @pytest.mark.parametrize("z", [1e4, -1e4])
 def test_value_and_gradient_are_finite_at_extreme_margins(loss, z):
-    gamma = getattr(loss, "gamma", 1.0)
+    gamma = getattr(loss.options, "gamma", 1.0)
     given = inputs([z / gamma, 0.0], [0.0, 0.0], rewards=[1.0, 0.0], target=0, num_tokens=[1, 1])
     items, gradient = value_and_gradient(loss, given)
     assert torch.isfinite(items).all() and torch.isfinite(gradient).all()
@@ -147,12 +146,6 @@ def test_a_loss_reads_responses_in_no_pair_only_where_it_says_so(loss):
     assert same != needs(loss).unpaired
 
 
-@pytest.mark.parametrize("kind", sorted(FAMILIES["loss"]))
-def test_the_class_itself_declares_its_unit_and_what_it_reads(kind):
-    declared = {"unit", "uses_reference", "uses_rewards", "uses_targets", "uses_unpaired"}
-    assert declared <= set(vars(type(make(kind))))
-
-
 @pytest.mark.parametrize(
     ("options", "rewards", "targets"),
     [
@@ -182,7 +175,7 @@ def test_implicit_rewards_are_known_where_the_reference_is_not(loss, seed):
     example = random_inputs(seed)
     if not needs(loss).reference:
         example = replace(example, ref_logprobs=torch.full_like(example.logprobs, torch.nan))
-    found = implicit_rewards(loss, example, getattr(loss, "gamma", 1.0))
+    found = implicit_rewards(loss, example, getattr(loss.options, "gamma", 1.0))
     assert found.shape == example.logprobs.shape
     assert torch.isfinite(found).all() and not found.requires_grad
 

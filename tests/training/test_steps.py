@@ -123,10 +123,10 @@ def test_every_loss_has_the_whole_groups_gradient_and_metrics(
 ):
     job = small_job(tiny_model, one_group, tmp_path)
     steps = Steps(job, GroupFile(one_group), backend)
-    options = SimpleNamespace(gamma=getattr(loss, "gamma", 1.0))
+    options = SimpleNamespace(gamma=getattr(loss.options, "gamma", 1.0))
     steps.loss, steps.options = loss, job.options.model_copy(update={"loss": options})
     steps.units = steps.counts[loss.unit]
-    steps.part_units = getattr(loss, "part_units", {})
+    steps.part_units = loss.part_units or {}
     group = steps.groups[0]
 
     def passes(*parts, is_cut=False):
