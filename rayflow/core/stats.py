@@ -1,9 +1,11 @@
-"""Statistics over prompts: means and ratios with bootstrap intervals, tests, correlations, and log-odds."""
+"""Statistics over prompts: means and ratios with bootstrap intervals, tests, correlations, and log-odds.
+
+Ranks and correlations do without `scipy.stats`, whose import would add about a second to a command.
+"""
 
 from __future__ import annotations
 
 import math
-from functools import cache
 
 import numpy as np
 
@@ -177,37 +179,17 @@ def sigmoid(log_odds: np.ndarray) -> np.ndarray:
 
 
 def t_tails(t: float, freedom: float) -> float:
-    """P(|T| > t) of Student's distribution, by Gauss-Legendre quadrature: relative error below 1e-9.
+    """P(|T| > t) of Student's distribution, for t >= 0. The degrees of freedom may be a fraction."""
+    from scipy.special import stdtr
 
-    With T = sqrt(v) tan(a) the density is that of cos(a)^(v - 1) over (-pi/2, pi/2).
-
-    Args:
-        t: at least 0.
-        freedom: degrees of freedom v, at least 1; a fraction for Satterthwaite's.
-    """
-    nodes, weights = _quadrature()
-    start = math.atan(t / math.sqrt(freedom))
-    half = (math.pi / 2 - start) / 2
-    area = half * float(weights @ np.cos(start + half * (nodes + 1)) ** (freedom - 1))
-    log_whole = math.lgamma(freedom / 2) - math.lgamma((freedom + 1) / 2) + math.log(math.pi) / 2
-    return min(1.0, 2 * area / math.exp(log_whole))
-
-
-@cache
-def _quadrature() -> tuple[np.ndarray, np.ndarray]:
-    """Nodes in (-1, 1) and weights; made once, since that takes longer than using them."""
-    return np.polynomial.legendre.leggauss(400)
+    return 2 * float(stdtr(freedom, -t))
 
 
 def t_quantile(freedom: float, confidence: float = 0.95) -> float:
-    """The t with P(|T| <= t) = confidence, by bisection; 1.96 for many degrees of freedom and 95%."""
-    low, high = 0.0, 1.0
-    while t_tails(high, freedom) > 1 - confidence:
-        high *= 2
-    for _ in range(60):
-        middle = (low + high) / 2
-        low, high = (middle, high) if t_tails(middle, freedom) > 1 - confidence else (low, middle)
-    return high
+    """The t with P(|T| <= t) = confidence; 1.96 for many degrees of freedom and 95%."""
+    from scipy.special import stdtrit
+
+    return float(stdtrit(freedom, (1 + confidence) / 2))
 
 
 def holm(p_values: np.ndarray) -> np.ndarray:

@@ -17,7 +17,7 @@ def test_a_night_in_a_bucket_is_told_once_and_checked_from_outside(bucket: Bucke
     settings = (f"runs_dir={bucket}/runs", f"notify.command='echo $RAYFLOW_EVENT >> {told}'")
     command_apart("refresh", nightly.path, "--date", DAYS[0], *(f"--set={each}" for each in settings))
     root = bucket / "runs" / "nightly"
-    assert 'status="promoted"} 1' in (root / "metrics.prom").read_text()
+    assert f'status="promoted",table="{root.name}"}} 1' in (root / "metrics.prom").read_text()
     assert 'id="nights"' in (root / "report.html").read_text()
     assert "OK." in command("notify", "check", root)
     for _ in range(2):

@@ -33,8 +33,9 @@ ELSEWHERE = {"host": "lost-node", "pid": 7, "started": "1", "boot": "other", "na
 def gauges(text: str) -> dict[str, float]:
     samples = (each for family in text_string_to_metric_families(text) for each in family.samples)
     return {
-        ":".join([each.name.removeprefix("rayflow_refresh_"), *list(each.labels.values())[1:]]): each.value
+        ":".join([each.name.removeprefix("rayflow_refresh_"), *own]): each.value
         for each in samples
+        for own in [[value for label, value in each.labels.items() if label != "table"]]
     }
 
 

@@ -48,17 +48,18 @@ Sample = tuple[str, dict[str, str], float | None]
 
 def metrics_text(folder: RefreshFolder, entries: Sequence[Entry]) -> str:
     """In Prometheus' text format. All are gauges with the label `table`."""
-    lines, described, table = [], set(), folder.name
-    for short_name, labels, value in _samples(folder, entries):
+    from prometheus_client import CollectorRegistry, Gauge, generate_latest
+
+    registry, gauges = CollectorRegistry(), {}
+    for name, labels, value in _samples(folder, entries):
         if value is None or not math.isfinite(value):
             continue
-        name = f"rayflow_refresh_{short_name}"
-        if name not in described:
-            described.add(name)
-            lines += [f"# HELP {name} {_HELP[short_name]}", f"# TYPE {name} gauge"]
-        pairs = ",".join(f'{key}="{_escaped(text)}"' for key, text in ({"table": table} | labels).items())
-        lines.append(f"{name}{{{pairs}}} {value:.15g}")
-    return "\n".join(lines) + "\n"
+        if name not in gauges:
+            gauges[name] = Gauge(
+                f"rayflow_refresh_{name}", _HELP[name], ["table", *labels], registry=registry
+            )
+        gauges[name].labels(table=folder.name, **labels).set(value)
+    return generate_latest(registry).decode()
 
 
 def push(options: NotifyOptions | None, table: str, text: str) -> None:
@@ -106,7 +107,3 @@ def _samples(folder: RefreshFolder, entries: Sequence[Entry]) -> Iterator[Sample
         yield "last_model_win_rate_low", {}, model.low
         for each in model.benchmarks:
             yield "last_model_benchmark_accuracy", {"benchmark": each.name}, each.policy
-
-
-def _escaped(text: str) -> str:
-    return text.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n")

@@ -78,7 +78,8 @@ def test_only_new_settings_and_a_stall_bring_a_search_and_the_health_says_which_
     settings, entries = ("train.learning_rate=auto", "refresh.promote.stalled_after=3", validation), []
     for number, loop.win_rate in enumerate((0.8, 0.52, 0.1, 0.5, 0.5, 0.8), start=1):
         entries.append(night(loop, number, *settings))
-        assert f'health="{entries[-1].health}"}} 1' in (loop.root.root / "metrics.prom").read_text()
+        gauge = f'health="{entries[-1].health}",table="{loop.root.name}"}} 1'
+        assert gauge in (loop.root.root / "metrics.prom").read_text()
     assert [each.config.train.validates for each in loop.plans[1:]] == [
         True,
         False,
