@@ -36,7 +36,6 @@ LAYERS: tuple[set[str], ...] = (
     {"config"},
     {"migrate"},
     {"schedule"},
-    {"cluster"},
     {"pipeline"},
     {"quickstart", "starts"},
     {"report"},
@@ -47,6 +46,7 @@ LAYERS: tuple[set[str], ...] = (
     {"tools", "generation"},
     {"viewer"},
     {"study"},
+    {"cluster"},
     {"submission"},
     {"cli"},
 )
@@ -220,6 +220,7 @@ def test_manifests_know_no_configuration(path):
         "cluster",
         "schedule",
         "core",
+        "runtime",
         "storage",
         "errors",
     }

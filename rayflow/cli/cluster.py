@@ -109,8 +109,8 @@ def render(
     """Write files for Kubernetes (KubeRay), Slurm and `ray up`, and the matching compute block."""
     from rayflow.cluster.render import PLATFORMS, write
     from rayflow.cluster.sizing import SHARED, ClusterOptions
+    from rayflow.cluster.workload import sized_for
     from rayflow.config.load import load_options
-    from rayflow.pipeline.workload import sized_for
 
     given = {
         "gpus_sampling": gpus_sampling,
@@ -337,10 +337,10 @@ def warn_of_pods(options: ClusterOptions, folder: Path = Path()) -> None:
         options: the cluster's.
         folder: where relative paths of configurations start.
     """
-    from rayflow.cluster.inputs import walk
     from rayflow.cluster.package import check_models, laptop_models
     from rayflow.cluster.render import has_nights
     from rayflow.cluster.sizing import SHARED, WORKDIR
+    from rayflow.config.walk import walk
     from rayflow.errors import ConfigError
 
     for path, job in _readable_jobs(options, folder).items():

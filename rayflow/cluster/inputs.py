@@ -6,15 +6,13 @@ import hashlib
 import os
 import re
 import shutil
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from pydantic import BaseModel
-
 from rayflow.config import PromptSource
-from rayflow.config.benchmarks import BenchmarkOptions
+from rayflow.config.walk import KeyedSettings, Keys, dotted
 from rayflow.errors import DataError
 from rayflow.sources.files.delta import delta_version
 from rayflow.sources.files.hub import is_on_hub
@@ -26,9 +24,6 @@ INPUTS = "inputs"
 DAILY, DAY_DIGEST = "days-", "digest"
 """A source with a file for each day is stored as `days-NAME/DATE/FILE`, beside a file with the hash of its content."""
 DATE = "{date}"
-
-Keys = tuple[str | int, ...]
-KeyedSettings = Iterable[tuple[Keys, Any]]
 
 
 @dataclass
@@ -178,43 +173,3 @@ def set_setting(settings: Any, keys: Keys, value: str) -> None:
     for key in above:
         settings = settings[key]
     settings[last] = value
-
-
-def walk(value: Any, above: Keys = ()) -> Iterator[tuple[Keys, Any]]:
-    """Every setting and block inside a configuration, with the keys that lead to it."""
-    if isinstance(value, BaseModel):
-        inside: Iterable[tuple[str | int, Any]] = (
-            (name, getattr(value, name)) for name in type(value).model_fields
-        )
-    elif isinstance(value, dict):
-        inside = value.items()
-    else:
-        inside = enumerate(value) if isinstance(value, tuple) else ()
-    for key, item in inside:
-        yield (*above, key), item
-        yield from walk(item, (*above, key))
-
-
-def sources_of(found: Iterable[tuple[Keys, Any]]) -> Iterator[tuple[Keys, PromptSource]]:
-    """Every data file or folder that is named, with the keys of its path.
-
-    The rows of a study name theirs unchecked, as {prompts.train: {path: ..}} or {prompts.train.path: ..}.
-    """
-    for keys, value in found:
-        if isinstance(value, PromptSource) and value.mix:
-            continue  # its sources come next
-        is_of_study = keys[0] == "rows" and str(keys[-1]).split(".")[-1] == "path"
-        if isinstance(value, PromptSource):
-            source, keys = value, (*keys, "path")
-        elif isinstance(value, BenchmarkOptions):
-            source, keys = value.source, (*keys, "path")
-        elif isinstance(value, str) and (is_of_study or keys == ("refresh", "initial_data")):
-            source = PromptSource(path=value)
-        else:
-            continue
-        yield keys, source
-
-
-def dotted(keys: Keys) -> str:
-    """As in --set: prompts.train."""
-    return ".".join(map(str, keys))

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from rayflow.cluster.extra_files import find_extra_files
-from rayflow.cluster.inputs import INPUTS, Inputs, Keys, dotted, set_setting, sources_of, walk
+from rayflow.cluster.inputs import INPUTS, Inputs, set_setting
 from rayflow.cluster.job_volume import JOB_DIR
 from rayflow.cluster.package import copy_code
 from rayflow.cluster.platform_options import JobFiles
@@ -20,6 +20,7 @@ from rayflow.config import JobConfig, PromptSource
 from rayflow.config.interpret import settings_yaml
 from rayflow.config.load import as_given, as_settings
 from rayflow.config.refresh import RefreshConfig
+from rayflow.config.walk import Keys, dotted, sources_of, walk
 from rayflow.errors import DataError
 from rayflow.sources.files.hub import is_on_hub
 from rayflow.storage.bundled import provided

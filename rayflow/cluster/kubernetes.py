@@ -28,8 +28,6 @@ from rayflow.cluster.job_log import LOG_DIR, log_dir
 from rayflow.cluster.job_server import NAME, ROOT
 from rayflow.cluster.job_volume import config_map_content, config_map_name, job_location, with_job_volume
 from rayflow.cluster.sizing import (
-    GROUP_IDLE_SECONDS,
-    IDLE_SECONDS,
     RAY_VERSION,
     SHARED,
     WORKDIR,
@@ -39,6 +37,7 @@ from rayflow.cluster.sizing import (
     groups,
 )
 from rayflow.errors import ConfigError
+from rayflow.runtime.idle_nodes import GROUP_IDLE_SECONDS, IDLE_SECONDS
 from rayflow.schedule.exports import catch_up_line, scheduled_day
 from rayflow.schedule.ledger import Schedule
 from rayflow.schedule.server import GRACE

@@ -26,13 +26,14 @@ from typing import Any
 
 import rayflow
 from rayflow.cluster.extra_files import find_extra_files
-from rayflow.cluster.inputs import INPUTS, Inputs, KeyedSettings, dotted, set_setting, sources_of, walk
+from rayflow.cluster.inputs import INPUTS, Inputs, set_setting
 from rayflow.cluster.plugins import find_plugins
 from rayflow.cluster.requirements import WHEELS, pack_requirements
 from rayflow.config import JobConfig
 from rayflow.config.generate import GenerateConfig
 from rayflow.config.interpret import settings_yaml
 from rayflow.config.load import as_given, as_settings
+from rayflow.config.walk import KeyedSettings, dotted, sources_of, walk
 from rayflow.errors import ConfigError
 from rayflow.storage.paths import as_place, is_url
 

@@ -9,8 +9,6 @@ from rayflow.cluster.customize import Manifest, patched
 from rayflow.cluster.kubernetes import CACHES, USER, bucket_variables
 from rayflow.cluster.platform_options import size_in_gib
 from rayflow.cluster.sizing import (
-    GROUP_IDLE_SECONDS,
-    IDLE_SECONDS,
     SHARED,
     ClusterOptions,
     Group,
@@ -18,6 +16,7 @@ from rayflow.cluster.sizing import (
     groups,
 )
 from rayflow.errors import ConfigError
+from rayflow.runtime.idle_nodes import GROUP_IDLE_SECONDS, IDLE_SECONDS
 
 DEFAULT_GPU = "H100"
 _HOME = "/home/rayflow"

@@ -23,10 +23,6 @@ WORKDIR = "/opt/rayflow"
 """The project's folder in the images."""
 SHARED = "/shared"
 """Where every machine mounts the shared storage."""
-IDLE_SECONDS = 300
-"""After which the autoscaler releases a node without workers. Trainers must outlast the gaps between their steps."""
-GROUP_IDLE_SECONDS = {"sampler": 60, "reward": 60}
-"""The same for the groups that a run needs only before its training."""
 
 _SAMPLERS_PER_SCORER = 4
 """Of a reward on CPUs: at 20 responses a second from each sampler, a scorer has 12 ms for one."""

@@ -11,7 +11,6 @@ from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from pathlib import Path
 
-from rayflow.cluster.inputs import dotted, walk
 from rayflow.cluster.job_log import LOG_DIR, log_dir
 from rayflow.cluster.job_server import Request
 from rayflow.cluster.package import Package, pack
@@ -19,6 +18,7 @@ from rayflow.cluster.unpack import REQUIRED, SUBMITTED
 from rayflow.config import JobConfig
 from rayflow.config.job_kinds import JOB_KINDS, kind_of
 from rayflow.config.refresh import RefreshConfig, checked_date
+from rayflow.config.walk import dotted, walk
 from rayflow.errors import ConfigError
 from rayflow.runtime.cleartext import TRUSTED_HOSTS
 from rayflow.runtime.secrets import SEALED, find_token, seal

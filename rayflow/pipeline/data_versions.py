@@ -8,9 +8,9 @@ from typing import TypeVar
 
 from rich.console import Console
 
-from rayflow.cluster.inputs import Keys, dotted, sources_of, walk
 from rayflow.config import JobConfig
 from rayflow.config.load import override, read_settings
+from rayflow.config.walk import Keys, dotted, sources_of, walk
 from rayflow.sources.files.delta import delta_version
 from rayflow.storage.paths import Place
 

@@ -7,7 +7,8 @@ import sys
 import pytest
 import yaml
 
-from rayflow.cluster.sizing import GROUP_IDLE_SECONDS, ClusterOptions, compute_settings, groups
+from rayflow.cluster.sizing import ClusterOptions, compute_settings, groups
+from rayflow.runtime.idle_nodes import GROUP_IDLE_SECONDS
 from tests.cluster.head import ray_head
 
 pytestmark = [pytest.mark.slow, pytest.mark.cluster]

@@ -14,12 +14,12 @@ import pytest
 import yaml
 
 from rayflow.cluster import package
-from rayflow.cluster.inputs import walk
 from rayflow.cluster.package import doubts, laptop_models, pack
 from rayflow.cluster.unpack import REQUIRED, arrive, place
 from rayflow.config import RunConfig, load_config, schema_of
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.config.reward import RewardConfig
+from rayflow.config.walk import walk
 from rayflow.errors import ConfigError, DataError
 from rayflow.pipeline.plans.run import build_run_plan
 from tests.pipeline.evaluation_helpers import evaluation_settings

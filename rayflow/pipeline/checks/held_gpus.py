@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from rayflow.cluster.sizing import GROUP_IDLE_SECONDS, IDLE_SECONDS
 from rayflow.pipeline.guests import guests_of
 from rayflow.pipeline.placement import hosts
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.search import SearchStage
+from rayflow.runtime.idle_nodes import GROUP_IDLE_SECONDS, IDLE_SECONDS
 from rayflow.training.memory import model_size
 from rayflow.training.search import planned_models
 

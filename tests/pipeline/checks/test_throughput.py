@@ -14,12 +14,13 @@ import pytest
 import yaml
 from rich.console import Console
 
+from rayflow.cluster import workload
 from rayflow.cluster.sizing import ClusterOptions, compute_settings
 from rayflow.config import RunConfig
 from rayflow.engines.vllm import VllmEngine
 from rayflow.errors import ConfigError
 from rayflow.models.kv_cache import cache_of
-from rayflow.pipeline import placement, workload
+from rayflow.pipeline import placement
 from rayflow.pipeline.checks import capacity, capacity_table, row_counts
 from rayflow.pipeline.checks.throughput import Sampler, shard_size_for
 from rayflow.pipeline.plans.run import build_run_plan
