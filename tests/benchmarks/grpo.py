@@ -11,6 +11,7 @@ import os
 import statistics
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,6 +29,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("data", type=Path, help="the directory with rewards/ and tools/")
     parser.add_argument("task", choices=tasks.TASKS)
     parser.add_argument("--output", type=Path, default=Path("runs/grpo"))
+    parser.add_argument("--engine", choices=("vllm", "transformers"), default="vllm")
     parser.add_argument("--sides", nargs="+", choices=SIDES, default=SIDES)
     parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2])
     parser.add_argument(
@@ -37,11 +39,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace) -> dict[str, Any]:
     """Every run that is not stored yet."""
-    task, target = tasks.TASKS[arguments.task], arguments.results and arguments.results.absolute()
+    task = replace(tasks.TASKS[arguments.task], engine=arguments.engine)
+    target = arguments.results and arguments.results.absolute()
     if "grpo" in arguments.sides and not task.grpo:
         raise SystemExit(f"GRPO has had no trials on {task.name}: see `recipe`.")
     tasks.write(arguments.data, arguments.output)
-    os.environ["PYTHONPATH"] = str(Path(__file__).parents[2])
+    os.environ.setdefault("PYTHONPATH", str(Path(__file__).parents[2]))
     os.chdir(arguments.output)
     trainers = {"grpo": partial(grpo_points, grpo=task.grpo), "rayflow": rayflow_points}
     start = [{"model": task.model, "seconds": 0, "responses": 0}]

@@ -9,19 +9,23 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import torch
 from pydantic import TypeAdapter
 
 from jobs.studies.grpo.tasks import Task
 from rayflow.core.options import RewardOptions, build
 from rayflow.core.rows import Prompt, cut_short
 from rayflow.engines.base import Generation, SamplingOptions
+from rayflow.engines.transformers import TransformersEngine
 from rayflow.engines.vllm import VllmEngine
 from rayflow.models.chat.template import prompt_token_ids
 from rayflow.rewards.base import scored
 from rayflow.sources.read import read_row
 
 PROMPTS = Path(__file__).parents[2] / "jobs/prompts"
-_SEQUENCES = 256
+DEVICE, DTYPE = ("cuda", "bfloat16") if torch.cuda.is_available() else ("cpu", "float32")
+SEQUENCES = 1024 if DEVICE == "cuda" else 256
+"""That are sampled at once."""
 
 
 def read_prompts(path: Path) -> list[Prompt]:
@@ -36,19 +40,30 @@ class Evaluator:
         options = TypeAdapter(RewardOptions).validate_python(task.reward | {"in_process": True})
         self._reward = build("reward", options)
         self._reward.setup()
-        self._engine = VllmEngine(VllmEngine.Config(dtype="float32", max_model_len=1024, kv_cache_gib=1))
-        self._engine.stay_resident()
-        self._loop.run(self._setup())
+        self._engine: Any = None
         self._ordinary = self.start_responses("eval")
 
-    async def _setup(self) -> None:
-        self._engine.setup(self._task.model)
+    async def _load(self, model: str) -> None:
+        if self._task.engine == "transformers":
+            if self._engine is not None:
+                self._engine.close()
+            self._engine = TransformersEngine(
+                TransformersEngine.Config(dtype=DTYPE, max_batch_rows=SEQUENCES)
+            )
+            self._engine.setup(model)
+            return
+        if self._engine is None:
+            self._engine = VllmEngine(VllmEngine.Config(dtype=DTYPE, max_model_len=1024, kv_cache_gib=1))
+            self._engine.stay_resident()
+            self._engine.setup(self._task.model)
+        if not await self._engine.load_model(model):
+            raise SystemExit(f"The engine cannot load {model}.")
 
     def generate(
         self, model: str, prompts: list[Prompt], sampling: SamplingOptions, seed: int = 0
     ) -> list[tuple[Any, Generation]]:
         """Each prompt's token ids, with its candidates."""
-        room = asyncio.Semaphore(_SEQUENCES // max(2, sampling.num_candidates))
+        room = asyncio.Semaphore(SEQUENCES // max(2, sampling.num_candidates))
 
         async def one(number: int, prompt: Prompt) -> tuple[Any, Generation]:
             ids = prompt_token_ids(self._engine.tokenizer, prompt)
@@ -56,8 +71,7 @@ class Evaluator:
                 return ids, await self._engine.generate(ids, sampling, seed * 10**6 + 100 * number)
 
         async def every() -> list[tuple[Any, Generation]]:
-            if not await self._engine.load_model(model):
-                raise SystemExit(f"The engine cannot load {model}.")
+            await self._load(model)
             return await asyncio.gather(*(one(*each) for each in enumerate(prompts)))
 
         return self._loop.run(every())
@@ -87,7 +101,8 @@ class Evaluator:
         sampling = SamplingOptions(num_candidates=1, temperature=1.0, top_k=0, max_tokens=64)
         scorer, rows = _scorer(self._task.model), []
         for prompt, made in self.generate(self._task.model, chats, sampling):
-            token_ids, logprobs = top_logprobs(scorer.logits(pack([(prompt, made.token_ids)], shared=False)))
+            logits = scorer.logits(pack([(prompt, made.token_ids)], shared=False).to(DEVICE))
+            token_ids, logprobs = (each.cpu() for each in top_logprobs(logits))
             top = {"top_token_ids": token_ids.flatten().numpy(), "top_logprobs": logprobs.flatten().numpy()}
             rows.append(SimpleNamespace(prompt_token_ids=prompt, token_ids=made.token_ids, **top))
         return rows
@@ -97,7 +112,7 @@ class Evaluator:
         from rayflow.training.kl import kl_batch
 
         scorer = _scorer(model)
-        nats = sum(float(scorer(kl_batch(row))) for row in self._ordinary)
+        nats = sum(float(scorer(kl_batch(row).to(DEVICE))) for row in self._ordinary)
         return round(nats / sum(len(row.token_ids[0]) for row in self._ordinary), 4)
 
     def close(self) -> None:
@@ -110,4 +125,4 @@ def _scorer(model: str) -> Any:
     from rayflow.models.loading import load_model
     from rayflow.training.scorers import ResponseScorer
 
-    return ResponseScorer(load_model(model, "float32")).eval().requires_grad_(False)
+    return ResponseScorer(load_model(model, "float32")).to(DEVICE).eval().requires_grad_(False)

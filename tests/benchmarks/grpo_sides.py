@@ -14,6 +14,7 @@ from typing import Any
 from jobs.studies.grpo.tasks import Task
 from rayflow.pipeline.rounds.history import START, History, read_history, round_name
 from rayflow.starts.project import PROJECT, write_project
+from tests.benchmarks.grpo_evaluator import SEQUENCES
 
 Point = dict[str, Any]
 
@@ -70,5 +71,8 @@ def _command(module: str, task: Task, directory: Path, seed: int) -> list[str]:
         **{"prompts.evaluation": {"path": f"{task.name}/validation.jsonl"}},
         **{"sample.max_tokens": task.max_tokens, "reward": task.reward},
     }
+    if task.engine != "vllm":
+        settings["sample.engine"] = {"kind": task.engine, "max_batch_rows": SEQUENCES}
+        settings["compute"] = {"runner": "local", "shard_size": 16, "sample": {"in_flight": SEQUENCES // 128}}
     given = (f"--set={key}={json.dumps(value)}" for key, value in settings.items())
     return [sys.executable, "-m", *module.split(), str(directory / PROJECT), *given]

@@ -1,4 +1,7 @@
-"""The other side of `grpo`: TRL's GRPOTrainer in a process of its own, on one core. Its seconds are CPU time."""
+"""The other side of `grpo`: TRL's GRPOTrainer in a process of its own.
+
+On a CPU its seconds are CPU time, so give it one core.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +15,11 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import psutil
 
 from rayflow.config import RunConfig, load_config
 from rayflow.core.options import build
+from rayflow.models.device_map import disable_cudnn_attention
 from rayflow.models.downcast import default_dtype
 from rayflow.models.vllm.settings import cpu_arguments, prepare_environment
 from rayflow.rewards.base import scored
@@ -83,15 +88,17 @@ def train(
 ) -> None:
     """The run directory gets the checkpoints, and `points.json` with their seconds and sampled responses.
 
-    `tuned` are settings of `GRPOConfig`. Only with `timed_every` are the seconds those of TRL's own passes.
+    `tuned` are settings of `GRPOConfig`. On a CPU, the seconds are those of TRL's own passes only with `timed_every`.
     """
     hide_broken_packages()
     keep_freed_memory()  # as rayflow's workers do
-    prepare_environment()
+    uses_vllm = config.sample.engine.kind == "vllm"
+    if uses_vllm:
+        prepare_environment()
     import torch
     from datasets import Dataset
     from transformers import AutoTokenizer, TrainerCallback
-    from trl import GRPOConfig
+    from trl import GRPOConfig, GRPOTrainer
 
     from tests.benchmarks.grpo_shortcut import ShortcutTrainer
 
@@ -101,30 +108,39 @@ def train(
     prompts = [row.get("messages") or row["prompt"] for row in map(json.loads, lines)]
     output = Path(config.runs_dir, config.name)
     precision = config.train.precision or default_dtype(config.model)
-    dtype = computed_in(getattr(torch, precision), "cpu")
-    colocate_on_cpu(str(dtype).removeprefix("torch."))
+    is_cpu = not torch.cuda.is_available()
+    dtype = computed_in(getattr(torch, precision), "cpu" if is_cpu else "cuda")
+    if is_cpu and uses_vllm:
+        colocate_on_cpu(str(dtype).removeprefix("torch."))
+    disable_cudnn_attention()  # as rayflow does
+    prompts_per_pass = 1 if is_cpu else min(8, prompts_per_step)
     settings = partial(
         GRPOConfig,
         output_dir=str(output),
         seed=config.seed,
         max_steps=num_steps,
         num_generations=NUM_GENERATIONS,
-        per_device_train_batch_size=NUM_GENERATIONS,
-        gradient_accumulation_steps=prompts_per_step,
+        per_device_train_batch_size=NUM_GENERATIONS * prompts_per_pass,
+        gradient_accumulation_steps=prompts_per_step // prompts_per_pass,
         max_completion_length=config.sample.max_tokens,
-        use_vllm=True,
+        use_vllm=uses_vllm,
         vllm_max_model_length=_MAX_MODEL_LEN,
         vllm_importance_sampling_correction=False,  # it would cost another forward pass
         model_init_kwargs={"dtype": "float32"},
         bf16=dtype == torch.bfloat16,
         gradient_checkpointing=False,
-        use_cpu=True,
+        use_cpu=is_cpu,
         report_to=[],
         save_steps=math.ceil(num_steps / num_points),
         save_only_model=True,
         logging_steps=1,
         disable_tqdm=True,
     )
+
+    def seconds() -> float:
+        if is_cpu:
+            return time.process_time() + trainer.saved_seconds
+        return time.time() - psutil.Process().create_time()
 
     class Points(TrainerCallback):
         def on_save(self, args: Any, state: Any, control: Any, **_: Any) -> None:
@@ -133,14 +149,14 @@ def train(
                 {
                     "model": str(output / f"checkpoint-{state.global_step}"),
                     "step": state.global_step,
-                    "seconds": round(time.process_time() + trainer.saved_seconds),
+                    "seconds": round(seconds()),
                     "responses": state.global_step * prompts_per_step * NUM_GENERATIONS,
                     "sampled_reward": round(float(np.mean([each["reward"] for each in since])), 3),
                 }
             )
 
-    trainer = ShortcutTrainer(
-        timed_every,
+    build_trainer = partial(ShortcutTrainer, timed_every) if is_cpu else GRPOTrainer
+    trainer = build_trainer(
         model=config.model,
         reward_funcs=reward_function(config, tokenizer),
         args=settings(**tuned),

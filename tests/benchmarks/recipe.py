@@ -21,6 +21,7 @@ from jobs.studies.grpo import tasks
 from rayflow.engines.base import Generation, SamplingOptions
 from rayflow.selection.beta import in_own_betas
 from rayflow.selection.rejection import RejectionSampling
+from rayflow.training.averaging import write_average
 from rayflow.training.backends.single import PlainBackend
 from rayflow.training.dataset import GroupFile, TrainingGroup, write_groups
 from rayflow.training.job import TrainJob
@@ -28,11 +29,13 @@ from rayflow.training.margins import with_largest_margins
 from rayflow.training.metrics import TARGET_KL, TASK_KL
 from rayflow.training.options import TrainOptions
 from rayflow.training.steps import Steps
-from tests.benchmarks.grpo_evaluator import Evaluator, read_prompts
+from tests.benchmarks.grpo_evaluator import DTYPE, Evaluator, read_prompts
 from tests.benchmarks.grpo_sides import grpo_points
 
 _HELD_OUT = 300
 """The validation prompts, and the last training prompts to fill that number."""
+_NUM_POINTS = 3
+"""Models of a trial that are measured, at equal distances."""
 
 
 @dataclass(frozen=True)
@@ -46,7 +49,7 @@ class Trial:
         grpo: the arguments of GRPO's trainer, which then runs in place of the recipe.
     """
 
-    num_rounds: int = 3
+    num_rounds: int = 9
     num_prompts: int = 64
     num_candidates: int = 8
     pairs: str = "ties"
@@ -61,16 +64,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("task", choices=tasks.TASKS)
     parser.add_argument("trials", nargs="+", type=json.loads, help="""such as '{"pairs": "all"}'""")
     parser.add_argument("--model", help="in place of the task's")
+    parser.add_argument("--engine", choices=("vllm", "transformers"), default="vllm")
     parser.add_argument("--output", type=Path, default=Path("runs/grpo"), help="as for grpo")
 
 
 def run(arguments: argparse.Namespace) -> dict[str, Any]:
     """Each trial's figures, which are also appended to `trials.jsonl`."""
     tasks.write(arguments.data, arguments.output)
-    os.environ["PYTHONPATH"] = str(Path(__file__).parents[2])
+    os.environ.setdefault("PYTHONPATH", str(Path(__file__).parents[2]))
     os.chdir(arguments.output)
     task = tasks.TASKS[arguments.task]
-    task = replace(task, model=arguments.model or task.model)
+    task = replace(task, model=arguments.model or task.model, engine=arguments.engine)
     train, held_out = (read_prompts(Path(arguments.task, f"{split}.jsonl")) for split in tasks.SPLITS[:2])
     border = len(train) + len(held_out) - _HELD_OUT
     train, held_out, found = train[:border], held_out + train[border:], []
@@ -78,11 +82,11 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
         trials = _Trials(task, train, evaluator)
         for settings in arguments.trials:
             with tempfile.TemporaryDirectory() as scratch:
-                model, figures = trials.trained(Trial(**settings), Path(scratch))
-                rows = evaluator.rows(model, held_out)
-                print(*rows[:20], sep="\n")
-                scores = [row["score"] for row in rows]
-                figures |= {"drift": evaluator.drift(model), "score": round(float(np.mean(scores)), 3)}
+                models, figures = trials.trained(Trial(**settings), Path(scratch))
+                rows = {name: evaluator.rows(model, held_out) for name, model in models.items()}
+                print(*rows["last"][:20], sep="\n")
+                scores = {name: np.mean([row["score"] for row in own]).round(3) for name, own in rows.items()}
+                figures |= {"drift": evaluator.drift(models["last"]), "scores": scores}
             found.append({"task": arguments.task, "model": task.model, "trial": settings, **figures})
             with Path("trials.jsonl").open("a") as file:
                 file.write(json.dumps(found[-1]) + "\n")
@@ -96,17 +100,21 @@ class _Trials:
         self._task, self._prompts, self._evaluator = task, prompts, evaluator
         self._ordinary, self._first_samples = evaluator.start_responses("train"), {}
 
-    def trained(self, trial: Trial, scratch: Path) -> tuple[str, dict[str, Any]]:
-        """The last model's directory, and each round's figures."""
+    def trained(self, trial: Trial, scratch: Path) -> tuple[dict[str, str], dict[str, Any]]:
+        """The directories of the models to measure, by name, and each round's figures."""
         if trial.grpo:
-            points = grpo_points(self._task, scratch, trial.seed, trial.grpo, len(self._prompts))
-            return [each.pop("model") for each in points][-1], {"points": points}
-        recipe = {"loss": "margin_dpo_nll", "batch_size": 8, "stay_close": 1, "precision": "float32"}
+            settings = {"num_points": _NUM_POINTS} | trial.grpo
+            points = grpo_points(self._task, scratch, trial.seed, settings, len(self._prompts))
+            return _named([each.pop("model") for each in points]), {"points": points}
+        recipe = {"loss": "margin_dpo_nll", "batch_size": 8, "stay_close": 1, "precision": DTYPE}
         options = TrainOptions(**recipe | {"learning_rate": "adaptive"} | trial.train)
-        model, rounds, num_steps = self._task.model, [], 0
+        model, models, rounds, num_steps = self._task.model, [], [], 0
         for number in range(trial.num_rounds):
             groups, figures = self._sampled(trial, model, number)
-            job, backend = TrainJob(options, model, scratch / "groups.arrow", scratch, seed=1), PlainBackend()
+            job, backend = (
+                TrainJob(options, model, scratch / "groups.arrow", scratch, trial.seed),
+                PlainBackend(),
+            )
             begin = time.monotonic()
             write_groups(job.groups_path, with_largest_margins(groups.copy, options.loss.top_fraction))
             backend.setup(job)
@@ -118,18 +126,23 @@ class _Trials:
             figures |= {
                 "training_seconds": round(time.monotonic() - begin),
                 "rates": [float(f"{each['learning_rate']:.2g}") for each in metrics],
-                "accuracies": [round(each["rewards/accuracies"], 2) for each in metrics[1:]],
                 "kl": [round(each[TASK_KL], 3) for each in metrics if TASK_KL in each],
                 "target": round(metrics[-1].get(TARGET_KL, 0), 3),
             }
             print(figures, flush=True)
             rounds.append(figures)
-        return model, {"rounds": rounds}
+            models.append(model)
+        named = _named(models[::-1][:: max(1, trial.num_rounds // _NUM_POINTS)][::-1] or [model])
+        if len(models) > 1:
+            named["average"] = str(scratch / "average")
+            write_average(models[-2], Path(model), 0.5, Path(named["average"]))
+        return named, {"rounds": rounds}
 
     def _sampled(self, trial: Trial, model: str, number: int) -> tuple[list[Any], dict[str, Any]]:
         evaluator, task, begin = self._evaluator, self._task, time.monotonic()
         order = np.random.default_rng(trial.seed).permutation(len(self._prompts))
-        own = [self._prompts[i] for i in order[number * trial.num_prompts :][: trial.num_prompts]]
+        places = number * trial.num_prompts + np.arange(trial.num_prompts)
+        own = [self._prompts[i] for i in order.take(places, mode="wrap")]
         sampling = SamplingOptions(
             max_tokens=task.max_tokens, num_candidates=trial.num_candidates, temperature=1.0, top_k=0
         )
@@ -147,9 +160,16 @@ class _Trials:
         ]
         return groups, {
             "reward": round(float(np.mean(rewards)), 3),
+            "tokens": round(float(np.mean([len(ids) for _, made in sampled for ids in made.token_ids]))),
             "distinct": round(float(np.mean([len(set(made.responses)) for _, made in sampled])), 1),
             "sampling_seconds": round(seconds),
         }
+
+
+def _named(models: list[str]) -> dict[str, str]:
+    return {f"{place}/{len(models)}": each for place, each in enumerate(models[:-1], start=1)} | {
+        "last": models[-1]
+    }
 
 
 def _group(

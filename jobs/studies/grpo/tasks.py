@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+LARGER_MODEL = "HuggingFaceTB/SmolLM2-360M-Instruct"
 SPLITS = ("train", "validation", "test")
 NUM_SFT_ROWS = 150
 _SQL_STEPS = 10**7
@@ -45,6 +46,12 @@ def executes_to_gold(response: str, database: str, gold: str) -> float:
         return float(str(value).strip() == gold.strip())
 
 
+def ends_in_gold(response: str, gold: str) -> float:
+    """1 if the last number is the gold answer."""
+    numbers = re.findall(r"\d+(?:\.\d+)?", response.replace(",", ""))
+    return float(bool(numbers) and float(numbers[-1]) == float(gold))
+
+
 def _function(name: str) -> dict[str, Any]:
     return {"kind": "function", "function": f"jobs.studies.grpo.tasks:{name}"}
 
@@ -54,6 +61,7 @@ class Task:
     """What a user would tell either trainer. Paths are relative to the study's directory.
 
     Attributes:
+        engine: the kind that both sides sample with.
         grpo: GRPO's best trial, with as many prompts as it needs to level off. Empty until it has had its trials.
     """
 
@@ -61,6 +69,7 @@ class Task:
     reward: dict[str, Any]
     max_tokens: int
     model: str = MODEL
+    engine: str = "vllm"
     grpo: dict[str, Any] = field(default_factory=dict)
 
 
@@ -69,6 +78,7 @@ TASKS = {
     for task in (
         Task("qamr", _function("word_f1"), 20),
         Task("spider", _function("executes_to_gold"), 64, "spider/runs/sft/03-train/model"),
+        Task("gsm8k", _function("ends_in_gold"), 256, LARGER_MODEL),
     )
 }
 
@@ -103,16 +113,33 @@ def _spider(data: Path, directory: Path) -> dict[str, list[dict[str, Any]]]:
     }
 
 
+def _gsm8k(data: Path) -> dict[str, list[dict[str, Any]]]:
+    """The problems whose solution has two steps. On longer ones, so small a model is hardly ever right."""
+    train, test = (
+        [
+            _asked(f"{row['question']}\nExplain each step.", gold=row["answer"].split()[-1].replace(",", ""))
+            for row in _read(data / f"benchmarks/gsm8k-{split}")
+            if row["answer"].count("\n") == 2
+        ]
+        for split in ("train", "test")
+    )
+    return {"train": train[300:], "validation": train[:300], "test": test}
+
+
 def _splits(data: Path, task: str, directory: Path) -> dict[str, list[dict[str, Any]]]:
     if task == "spider":
         return _spider(data, directory)
+    if task == "gsm8k":
+        return _gsm8k(data)
     rows = {split: _read(data / f"rewards/{task}-{split}") for split in SPLITS}
     return {split: [_asked(row["prompt"], gold=row["target"]) for row in own] for split, own in rows.items()}
 
 
 def write(data: Path, directory: Path) -> None:
-    """Each task's splits, as `TASK/SPLIT.jsonl`."""
+    """Each task's splits, as `TASK/SPLIT.jsonl`. Written tasks stay, since other trials may be reading them."""
     for task in TASKS:
+        if (directory / task / "test.jsonl").exists():
+            continue
         (directory / task).mkdir(parents=True, exist_ok=True)
         for split, rows in _splits(data, task, directory / task).items():
             text = "".join(json.dumps(row) + "\n" for row in rows)
