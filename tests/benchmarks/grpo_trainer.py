@@ -113,7 +113,7 @@ def train(
     if is_cpu and uses_vllm:
         colocate_on_cpu(str(dtype).removeprefix("torch."))
     disable_cudnn_attention()  # as rayflow does
-    prompts_per_pass = 1 if is_cpu else min(8, prompts_per_step)
+    prompts_per_pass = 1 if is_cpu else min(4, prompts_per_step)
     settings = partial(
         GRPOConfig,
         output_dir=str(output),
