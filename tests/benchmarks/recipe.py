@@ -34,8 +34,6 @@ from tests.benchmarks.grpo_sides import grpo_points
 
 _HELD_OUT = 300
 """The validation prompts, and the last training prompts to fill that number."""
-_NUM_POINTS = 3
-"""Models of a trial that are measured, at equal distances."""
 
 
 @dataclass(frozen=True)
@@ -45,6 +43,7 @@ class Trial:
     Attributes:
         pairs: "ends" pairs one best response with one worst, "ties" each best with each worst, "all" every two that
             differ, and "rso" the ends of 8 that rejection sampling has accepted.
+        num_points: models that are measured, at equal distances. With several, so is the last two rounds' average.
         train: settings of `TrainOptions`, over the recipe's.
         grpo: the arguments of GRPO's trainer, which then runs in place of the recipe.
     """
@@ -53,6 +52,7 @@ class Trial:
     num_prompts: int = 64
     num_candidates: int = 8
     pairs: str = "ties"
+    num_points: int = 3
     train: dict[str, Any] = field(default_factory=dict)
     grpo: dict[str, Any] | None = None
     seed: int = 1
@@ -103,7 +103,7 @@ class _Trials:
     def trained(self, trial: Trial, scratch: Path) -> tuple[dict[str, str], dict[str, Any]]:
         """The directories of the models to measure, by name, and each round's figures."""
         if trial.grpo:
-            settings = {"num_points": _NUM_POINTS} | trial.grpo
+            settings = {"num_points": trial.num_points} | trial.grpo
             points = grpo_points(self._task, scratch, trial.seed, settings, len(self._prompts))
             return _named([each.pop("model") for each in points]), {"points": points}
         recipe = {"loss": "margin_dpo_nll", "batch_size": 8, "stay_close": 1, "precision": DTYPE}
@@ -132,8 +132,8 @@ class _Trials:
             print(figures, flush=True)
             rounds.append(figures)
             models.append(model)
-        named = _named(models[::-1][:: max(1, trial.num_rounds // _NUM_POINTS)][::-1] or [model])
-        if len(models) > 1:
+        named = _named(models[::-1][:: max(1, trial.num_rounds // trial.num_points)][::-1])
+        if len(named) > 1:
             named["average"] = str(scratch / "average")
             write_average(models[-2], Path(model), 0.5, Path(named["average"]))
         return named, {"rounds": rounds}

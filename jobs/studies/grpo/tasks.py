@@ -117,7 +117,7 @@ def _gsm8k(data: Path) -> dict[str, list[dict[str, Any]]]:
     """The problems whose solution has two steps. On longer ones, so small a model is hardly ever right."""
     train, test = (
         [
-            _asked(f"{row['question']}\nExplain each step.", gold=row["answer"].split()[-1].replace(",", ""))
+            _asked(row["question"], gold=row["answer"].split()[-1].replace(",", ""))
             for row in _read(data / f"benchmarks/gsm8k-{split}")
             if row["answer"].count("\n") == 2
         ]
