@@ -31,6 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--output", type=Path, default=Path("runs/grpo"))
     parser.add_argument("--engine", choices=("vllm", "transformers"), default="vllm")
     parser.add_argument("--sides", nargs="+", choices=SIDES, default=SIDES)
+    parser.add_argument("--hours", type=float, help="the budget of each of rayflow's jobs")
     parser.add_argument("--seeds", nargs="+", type=int, default=[1, 2])
     parser.add_argument(
         "--results", type=Path, help="score the test rows, and add the task to the results there"
@@ -46,7 +47,10 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     tasks.write(arguments.data, arguments.output)
     os.environ.setdefault("PYTHONPATH", str(Path(__file__).parents[2]))
     os.chdir(arguments.output)
-    trainers = {"grpo": partial(grpo_points, grpo=task.grpo), "rayflow": rayflow_points}
+    trainers = {
+        "grpo": partial(grpo_points, grpo=task.grpo),
+        "rayflow": partial(rayflow_points, hours=arguments.hours),
+    }
     start = [{"model": task.model, "seconds": 0, "responses": 0}]
     runs = {"start": [_stored(Path(task.name, "start"), lambda _: start)]}
     for side in arguments.sides:

@@ -29,10 +29,10 @@ def grpo_points(
     return json.loads((directory / "run/points.json").read_text())
 
 
-def rayflow_points(task: Task, directory: Path, seed: int) -> list[Point]:
+def rayflow_points(task: Task, directory: Path, seed: int, hours: float | None = None) -> list[Point]:
     """Each model that became the job's best, as a copy: the job deletes those that are overtaken.
 
-    The last point is the job's result, when the job has ended.
+    The last point is the job's result, when the job has ended by itself or by its budget of `hours`.
     """
     job, points, begin = directory / "run", {}, time.monotonic()
 
@@ -40,7 +40,10 @@ def rayflow_points(task: Task, directory: Path, seed: int) -> list[Point]:
         seconds = round(time.monotonic() - begin)
         return {"model": str(model), "seconds": seconds, "responses": sampled_responses(history)}
 
-    with subprocess.Popen(_command("rayflow run", task, directory, seed), stdout=sys.stderr) as process:
+    command = _command("rayflow run", task, directory, seed) + (
+        [f"--set=budget.hours={hours}"] if hours else []
+    )
+    with subprocess.Popen(command, stdout=sys.stderr) as process:
         while process.poll() is None:
             time.sleep(2)
             history = read_history(job) if (job / "rounds.json").exists() else None
