@@ -62,7 +62,7 @@ class Task:
 
     Attributes:
         engine: the kind that both sides sample with.
-        grpo: GRPO's best trial, with as many prompts as it needs to level off. Empty until it has had its trials.
+        grpo: GRPO's best trial, with the length of its runs. Empty until it has had its trials.
     """
 
     name: str
@@ -73,10 +73,20 @@ class Task:
     grpo: dict[str, Any] = field(default_factory=dict)
 
 
+_QAMR_GRPO = {
+    "num_prompts": 576,
+    "num_points": 6,
+    "timed_every": 24,
+    "prompts_per_step": 4,
+    "learning_rate": 3e-5,
+    "lr_scheduler_type": "constant",
+    "loss_type": "grpo",
+    "mask_truncated_completions": True,
+}
 TASKS = {
     task.name: task
     for task in (
-        Task("qamr", _function("word_f1"), 20),
+        Task("qamr", _function("word_f1"), 20, grpo=_QAMR_GRPO),
         Task("spider", _function("executes_to_gold"), 64, "spider/runs/sft/03-train/model"),
         Task("gsm8k", _function("ends_in_gold"), 256, LARGER_MODEL),
     )
