@@ -69,6 +69,7 @@ class WeightedSum(Loss):
                 )
             return self
 
+    part_units: dict[str, str]
     separable = False
 
     def __init__(self, options: Config) -> None:
