@@ -26,7 +26,7 @@ SIDES = ("grpo", "rayflow")
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Which runs."""
-    parser.add_argument("data", type=Path, help="the directory with rewards/ and tools/")
+    parser.add_argument("data", type=Path, help="the directory with rewards/, tools/ and benchmarks/")
     parser.add_argument("task", choices=tasks.TASKS)
     parser.add_argument("--output", type=Path, default=Path("runs/grpo"))
     parser.add_argument("--engine", choices=("vllm", "transformers"), default="vllm")

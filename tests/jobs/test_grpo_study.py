@@ -14,6 +14,7 @@ from tests.benchmarks.grpo_sides import sampled_responses
 def test_the_rewards():
     assert tasks.word_f1("The glacial lakes.", "lakes") == pytest.approx(2 / 3)
     assert tasks.word_f1("", "the") == 0
+    assert [tasks.ends_in_gold(each, "1200") for each in ("3 x 400 = $1,200.", "1200 - 3", "")] == [1, 0, 0]
 
 
 @pytest.mark.parametrize(
