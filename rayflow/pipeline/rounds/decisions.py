@@ -29,6 +29,8 @@ _FALL_MARGIN, _FALL_ROUNDS = 1.5, 3
 """Standard errors and rounds: how far and how long a model that is continued may be below the start."""
 _MAX_RETRIES = 3
 """Harmful rounds since the last gain that use up no patience. Each halves the rate, which ends at an eighth."""
+_TOO_LARGE = (LOSSES - {Rule.ORIGINAL_LOSS}) | {DIVERGED, "max_drift"}
+"""These failures show that a step was too large. A `lasting_fall` does not, since it need not be significant."""
 _TREND_ROUNDS, _TREND_PROMPTS = 3, 1000
 _TREND_MARGIN = 1.0
 """Standard errors by which the candidates' reward must rise."""
@@ -77,7 +79,7 @@ def judged(
         is_best = holds and (gain > 0 or (gain == 0 and gains.sum() > 0))
     failed = [*map(str, verdict.reasons), *broken]
     if harm and verdict.outcome != Outcome.WORSE and not broken:
-        failed.append(Rule.MEAN_LOSS if fall else Rule.OPINION_LOSS)
+        failed.append(Rule.ORIGINAL_LOSS if fall else Rule.OPINION_LOSS)
     return replace(
         result,
         is_best=bool(is_best),
@@ -166,14 +168,13 @@ def _recovered(target: float, usual: float, results: Iterable[Result]) -> float:
 
     A broken limit or a slight fall may have other causes than the step. Without this, it would stall the job for good.
     """
-    too_high = (each.target_kl for each in results if each.target_kl and _was_too_large(each))
+    too_high = (
+        each.target_kl
+        for each in results
+        if each.target_kl and (each.scale < 1 or _TOO_LARGE.intersection(each.failed))
+    )
     safe = min([usual, *(each / TARGET_GROWTH for each in too_high)])
     return max(target, float(f"{math.sqrt(target * safe):.3g}"))
-
-
-def _was_too_large(result: Result) -> bool:
-    is_worse = bool(LOSSES.intersection(result.failed)) and Rule.NO_GAIN not in result.failed
-    return is_worse or result.scale < 1 or bool({DIVERGED, "max_drift"}.intersection(result.failed))
 
 
 def _has_learned(history: History) -> bool:

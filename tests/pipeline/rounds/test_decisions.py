@@ -176,7 +176,8 @@ def test_the_target_grows_only_on_a_significant_gain(before, outcome, after):
     ("first", "targets"),
     [
         ({"failed": ["off_topic"], "harm": "It breaks off_topic."}, [1 / 64, 1 / 8, 0.354]),
-        ({"failed": ["no_gain", "mean_loss"], "harm": "It is probably worse."}, [1 / 64, 1 / 8, 0.354]),
+        ({"failed": ["no_gain", "original_model_loss"], "harm": "It fell."}, [1 / 64, 1 / 8, 0.354]),
+        ({"failed": ["mean_loss", "no_gain"], "harm": "The mean reward fell."}, [1 / 64, 1 / 16, 1 / 8]),
         (LOST, [1 / 64, 1 / 16, 1 / 8]),
         ({"failed": ["diverged"], "harm": "It diverged."}, [1 / 64, 1 / 16, 1 / 8]),
     ],
@@ -218,6 +219,7 @@ def test_a_model_is_not_continued_far_or_long_below_its_start(earlier, turned, i
     assert not judged(Result(), against).harm
     fall = lasting_fall(history_of(*map(scored, earlier)), len(earlier), against)
     result = judged(Result(target_kl=USUAL), against, fall=fall)
+    assert ("original_model_loss" in result.failed) == is_discarded
     after = next_round(AUTO, history_of(result))
     assert (after.start, after.target_kl < USUAL) == ((START, True) if is_discarded else (1, False))
 
