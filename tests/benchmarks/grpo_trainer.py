@@ -84,6 +84,7 @@ def train(
     num_points: int,
     prompts_per_step: int,
     timed_every: int | None = None,
+    prompts_per_pass: int = 4,
     **tuned: Any,
 ) -> None:
     """The run directory gets the checkpoints, and `points.json` with their seconds and sampled responses.
@@ -113,7 +114,7 @@ def train(
     if is_cpu and uses_vllm:
         colocate_on_cpu(str(dtype).removeprefix("torch."))
     disable_cudnn_attention()  # as rayflow does
-    prompts_per_pass = 1 if is_cpu else min(4, prompts_per_step)
+    prompts_per_pass = 1 if is_cpu else min(prompts_per_pass, prompts_per_step)
     settings = partial(
         GRPOConfig,
         output_dir=str(output),
