@@ -72,7 +72,8 @@ def judged(
                 f"Second opinion '{opinion.name}' fell from {reward(before, after)} to {reward(after, before)}."
             )
             fallen = opinion.name if gain > 0 else fallen
-    is_best = not harm and gain > 0
+    # Rewards of 0 and 1 often tie. The earlier model was picked for a high score, so more of that was luck.
+    is_best = not harm and gain >= 0 and against_best.gains.any()
     if against_peaks and not harm:
         gains = against_peaks[0].gains
         holds = gains.sum() >= -_OPINION_MARGIN * gains.std() * math.sqrt(len(gains))
@@ -279,7 +280,10 @@ def _is_enough(sampled: Sequence[Scores], patience: int) -> bool:
 
 
 def rounds_without_gain(history: History) -> int:
-    """How many rounds have followed the last one that raised the validation reward, besides the retries after harm."""
+    """How many rounds have followed the last one that raised the validation reward, besides the retries after harm.
+
+    The first harmless round after the first retry is also free: it has half the rate, and so shows little.
+    """
     start = level = history.start.rewards.get(REWARD, 0.0)
     since, retries, validation = 0, 0, None
     for number, result in history.results.items():
@@ -291,6 +295,6 @@ def rounds_without_gain(history: History) -> int:
             level, since, retries = mean, 0, 0
         elif result.harm and retries < _MAX_RETRIES:
             retries += 1
-        else:
+        elif retries != 1 or not history.results[number - 1].harm:
             since += 1
     return since

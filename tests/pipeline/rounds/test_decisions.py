@@ -12,7 +12,6 @@ from tests.pipeline.rounds.simulation import AUTO, comparison, config_of, simula
 NAMED = config_of(train={"learning_rate": 1e-5})
 TUNED = {"start": 0.65, "ceiling": 0.75, "redrawn": 0.1}
 """After SFT. Two models answer about 9% of the prompts differently, as in the study's small steps."""
-TOO_NOISY = pytest.mark.xfail(strict=True, reason="88%: a lucky start on 128 prompts hides a point a round")
 
 
 @pytest.mark.long
@@ -30,9 +29,7 @@ def test_one_slow_round_does_not_end_a_job_that_still_gains():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("per_round", "num_jobs"), [pytest.param(64, 400, marks=TOO_NOISY), (1024, 100), (5120, 30)]
-)
+@pytest.mark.parametrize(("per_round", "num_jobs"), [(64, 1000), (1024, 100), (5120, 30)])
 def test_nine_of_ten_jobs_that_can_gain_a_point_a_round_get_most_of_it(per_round, num_jobs):
     rng = np.random.default_rng(0)
     jobs = [
@@ -199,6 +196,18 @@ def test_harm_uses_up_no_patience_until_the_rate_is_an_eighth():
     harmful = [scored(-1, **LOST)] * 7
     assert why_stop(AUTO, history_of(*harmful[:6]), "", "") is None
     assert why_stop(AUTO, history_of(*harmful), "", "").reason == "no_gain"
+
+
+def test_the_first_round_at_half_the_rate_uses_up_no_patience():
+    results = [scored(-1, **LOST), *[scored(0)] * 5]
+    assert why_stop(AUTO, history_of(*results[:5]), "", "") is None
+    assert why_stop(AUTO, history_of(*results), "", "").reason == "no_gain"
+
+
+def test_a_tie_goes_to_the_later_model_unless_no_reward_has_changed():
+    best = np.array([1.0, 0, 1, 0])
+    assert judged(Result(), comparison(best[::-1], best)).is_best
+    assert not judged(Result(), comparison(best, best)).is_best
 
 
 @pytest.mark.parametrize(
