@@ -1,25 +1,19 @@
 """The lock on a run in a bucket, and the probe of what it counts on: writes that happen only on a condition.
 
-The owner replaces its record again and again, each time only over the version that it wrote last. Another process
-watches the record, and takes over where it stands still, on the same condition: so of two heirs one gets it, and an
-owner that was only asleep finds out before its next write. No clocks are compared.
+The record and its heartbeat are those of `lock`. The store's conditions make a takeover atomic, and every write below
+the directory is fenced: an owner that was only asleep finds out before its next write.
 """
 
 from __future__ import annotations
 
 import contextlib
-import json
 import secrets
-import sys
-import threading
-import time
 from collections.abc import Iterator
 
-from rayflow.errors import BucketError, ConfigError, LeaseError
-from rayflow.runtime.processes import is_alive, is_gone
-from rayflow.runtime.threads import every
-from rayflow.storage.bucket.path import FENCES, Bucket, Version
-from rayflow.storage.lock import busy, own_record, owner_in
+from rayflow.errors import ConfigError
+from rayflow.runtime.processes import is_gone
+from rayflow.storage.bucket.path import FENCES, Bucket
+from rayflow.storage.lock import Claim
 
 BEAT_S = 15.0
 """Longer than on a disk: in a bucket with versions, each beat leaves one."""
@@ -71,73 +65,12 @@ def bucket_lock(folder: Bucket, beat_s: float = BEAT_S) -> Iterator[None]:
         LeaseError: from a write of this process below `folder`, after another one has taken over.
     """
     probe(folder)
-    held = _Held(folder, beat_s)
-    FENCES[str(folder)] = held.check
-    try:
-        with every(beat_s, held.beat, "run-lock", forgive=(BucketError,)):
+    claim = Claim(folder / ".lock", folder, beat_s)
+    claim.acquire(has_ended=is_gone)
+    with claim.held():
+        FENCES[str(folder)] = claim.check
+        try:
             delete_probes(folder)
             yield
-    finally:
-        del FENCES[str(folder)]
-        with contextlib.suppress(BucketError):  # it is taken over after its silence
-            held.beat(released=time.time())
-
-
-class _Held:
-    def __init__(self, folder: Bucket, beat_s: float) -> None:
-        self._folder, self._file, self._beat_s = folder, folder / ".lock", beat_s
-        self._record = own_record() | {"claim": secrets.token_hex(8)}
-        self._turn, self._lost, self._heard = threading.RLock(), False, 0.0
-        self._version = self._free_version()
-        if not self.beat():
-            raise busy(folder, owner_in(self._file.read_text()))
-
-    def _free_version(self) -> Version | None:
-        """The version of a record whose owner is gone; None where there is no record."""
-        try:
-            content, version = self._file.read_version()
-        except FileNotFoundError:
-            return None
-        owner = owner_in(content.decode(errors="replace"))
-        if "released" in owner or is_gone(owner):
-            return version
-        if is_alive(owner):
-            raise busy(self._folder, owner)
-        print(
-            f"Process {owner.get('pid')} on {owner.get('host')} holds the lock on {self._folder}. Waiting for its "
-            f"heartbeat for at most {3 * self._beat_s:.0f} s.",
-            file=sys.stderr,
-        )
-        for _ in range(15):
-            time.sleep(self._beat_s / 5)
-            if self._file.read_version()[1] != version:
-                raise busy(self._folder, owner)
-        return version
-
-    def beat(self, **more: float) -> bool:
-        """Give a sign of life; False once another process has taken over."""
-        with self._turn:
-            while not self._lost:
-                now = time.time()  # unlike the monotonic clock, this one counts a machine's sleep
-                data = json.dumps(self._record | {"beat": now} | more).encode()
-                if version := self._file.swap(data, self._version):
-                    self._version, self._heard = version, now
-                    return True
-                self._lost = not self._is_ours()
-            return False
-
-    def _is_ours(self) -> bool:
-        """A beat that seemed to fail may have arrived; then its version is the one to replace."""
-        try:
-            content, self._version = self._file.read_version()
-        except FileNotFoundError:
-            return False
-        return owner_in(content.decode(errors="replace")).get("claim") == self._record["claim"]
-
-    def check(self) -> None:
-        """Raise once another process has taken over, which it can only after three beats of silence."""
-        if self._lost or (abs(time.time() - self._heard) > 2 * self._beat_s and not self.beat()):
-            raise LeaseError(
-                f"This process missed its heartbeats, and another process has taken over {self._folder}. Finished "
-                "work is kept."
-            )
+        finally:
+            del FENCES[str(folder)]

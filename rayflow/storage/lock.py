@@ -1,37 +1,40 @@
-"""The lock on a run's folder: one process works in it, and another one is told which.
+"""The lock on a run's directory: one process works in it, and another one is told which.
 
-On one machine `flock` decides. The kernel drops it when its owner ends, also by kill -9, so nothing stale can
-be left. Some shared storages keep flock to each machine, so the owner also writes down who it is and lets a
-number grow; a process that finds another machine's record watches it for a while, and takes over only where
-it stands still. No clocks are compared.
+The owner writes its record to `.lock` and renews it as a heartbeat, each time only over the version that it wrote
+last. Another process watches the record, and takes over if it stands still. No clocks are compared.
+
+On a disk the owner also holds a file lock, which the kernel releases even after `kill -9`. The heartbeat then decides
+only between nodes, since some shared file systems keep file locks local to each node. For buckets, see `bucket_lock`.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
+import errno
 import getpass
-import itertools
 import json
 import os
+import secrets
 import socket
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any
 
-from rayflow.errors import ArtifactError, LockedError
-from rayflow.runtime.processes import boot_id, is_gone, this_process
+from rayflow.errors import STORAGE_ERRORS, ArtifactError, LeaseError, LockedError
+from rayflow.runtime.processes import boot_id, is_alive, this_process
 from rayflow.runtime.threads import every
-from rayflow.storage.files import writing
+from rayflow.runtime.waiting import notify
+from rayflow.storage.bucket.path import Bucket, Version
+from rayflow.storage.files import storage_error, writing
 from rayflow.storage.paths import Place
 
-_RECORD_BYTES = 1024
+Record = dict[str, Any]
+
 BEAT_S = 5.0
-"""How often a living owner says so."""
-LAST_CHILDREN_S = 30.0
-"""How long the children of a killed owner, which may hold its lock, are waited for."""
+_RECORD_BYTES = 1024
 
 
 @contextlib.contextmanager
@@ -40,123 +43,185 @@ def folder_lock(folder: Path, beat_s: float = BEAT_S) -> Iterator[None]:
 
     Args:
         folder: exists already.
-        beat_s: seconds between two signs of life; every process that uses the folder must have the same.
+        beat_s: seconds between two heartbeats; every process that uses the folder must have the same.
 
     Raises:
         LockedError: another process holds it: on which machine, its id, since when.
     """
     path = folder / ".lock"
     with writing(path):
-        file, is_new = _open(path)
-    with file:
-        _take(file, folder)
-        taken_over = not is_new and _watch_other_machine(path, folder, beat_s)
-        record = own_record()
-        _write(file, record | {"beat": 0})
-        if taken_over:
-            _watch_another_heir(path, folder, record | {"beat": 0}, beat_s)
-        numbers = itertools.count(1)
+        stream, is_new = _open(path)
 
-        def beat() -> None:
-            _write(file, record | {"beat": next(numbers)})
+    def has_ended(owner: Record) -> bool:
+        """An owner on this machine would still hold the file lock. An empty record may be another node's new one."""
+        return owner.get("machine") == _machine() if owner else is_new
 
+    with stream, _file_lock(path):
+        claim = Claim(_RecordFile(path, stream), folder, beat_s)
+        with writing(path):
+            if claim.acquire(has_ended):
+                time.sleep(beat_s)  # if two nodes take over at once, the later writer has the directory
+                claim.confirm()
+        with claim.held():
+            yield
+
+
+class Claim:
+    """This process's record in the `.lock` file of a directory."""
+
+    def __init__(self, file: Bucket | _RecordFile, folder: Place, beat_s: float) -> None:
+        self._file, self._folder, self._beat_s = file, folder, beat_s
+        self._record = own_record() | {"claim": secrets.token_hex(8)}
+        self._version: Version | None = None
+        self._last_beat = 0.0
+        self._is_lost = False
+        self._mutex = threading.Lock()  # the heartbeat's thread and any writer may renew the record
+
+    def acquire(self, has_ended: Callable[[Record], bool]) -> bool:
+        """Write the first record. Returns whether it replaces that of an owner whose heartbeat has stopped.
+
+        Args:
+            has_ended: whether a record's owner is known to be dead, so that its heartbeat need not be awaited.
+
+        Raises:
+            LockedError: another process holds the lock, or was faster.
+        """
+        owner, self._version = self._read()
+        is_held = self._version is not None and "released" not in owner and not has_ended(owner)
+        if is_held:
+            self._wait_for_silence(owner)
+        self.confirm()
+        return is_held
+
+    def confirm(self) -> None:
+        """Renew the record, or raise `LockedError` with the owner that has replaced it."""
+        if not self._beat():
+            raise _busy(self._folder, self._read()[0])
+
+    @contextlib.contextmanager
+    def held(self) -> Iterator[None]:
+        """Send heartbeats while the block runs, and then release the lock."""
         try:
-            # A full disk must not end a run that is only saying that it lives.
-            with every(beat_s, beat, "run-lock", forgive=(OSError,)):
+            # A full disk or an outage must not end a run because of a heartbeat.
+            with every(self._beat_s, self._beat, "run-lock", forgive=STORAGE_ERRORS):
                 yield
         finally:
-            with contextlib.suppress(OSError):
-                _write(file, {"released": time.time()})
-            # Closing is not enough: a resident reward's process, forked meanwhile, has the file open too.
-            with contextlib.suppress(OSError):
-                fcntl.flock(file, fcntl.LOCK_UN)
+            with contextlib.suppress(*STORAGE_ERRORS):  # a silent record is taken over anyway
+                self._write({"released": time.time()})
+
+    def check(self) -> None:
+        """Raise `LeaseError` once another process has taken over, which it can only after three missed heartbeats."""
+        if self._is_lost or (abs(time.time() - self._last_beat) > 2 * self._beat_s and not self._beat()):
+            raise LeaseError(
+                f"This process missed its heartbeats, and another process has taken over {self._folder}. Finished "
+                "work is kept."
+            )
+
+    def _wait_for_silence(self, owner: Record) -> None:
+        if is_alive(owner):
+            raise _busy(self._folder, owner)
+        who = f"Process {owner.get('pid')} on {owner.get('host')}" if owner else "An unknown process"
+        notify(
+            f"{who} holds the lock on {self._folder}. Waiting for its heartbeat for at most "
+            f"{3 * self._beat_s:.0f} s."
+        )
+        for _ in range(15):
+            time.sleep(self._beat_s / 5)
+            latest, version = self._read()
+            if version != self._version:
+                raise _busy(self._folder, owner or latest)
+
+    def _beat(self) -> bool:
+        now = time.time()  # unlike the monotonic clock, this one counts a machine's sleep
+        if is_written := self._write(self._record | {"beat": now}):
+            self._last_beat = now
+        return is_written
+
+    def _write(self, record: Record) -> bool:
+        """Replace this process's record; False once another process has taken over."""
+        with self._mutex:
+            while not self._is_lost:
+                if version := self._file.swap(json.dumps(record).encode(), self._version):
+                    self._version = version
+                    return True
+                # A heartbeat that seemed to fail may have arrived; then its version is the one to replace.
+                owner, self._version = self._read()
+                self._is_lost = owner.get("claim") != self._record["claim"]
+            return False
+
+    def _read(self) -> tuple[Record, Version | None]:
+        try:
+            content, version = self._file.read_version()
+        except FileNotFoundError:
+            return {}, None
+        return owner_in(content), version
 
 
-def own_record() -> dict[str, Any]:
-    """Who holds a lock that this process takes now."""
-    return {**this_process(), "machine": _machine(), "user": _user(), "since": time.time()}
+class _RecordFile:
+    """A `.lock` file on a disk, with the conditional write of a `Bucket`. The write is atomic only by the file lock."""
+
+    def __init__(self, path: Path, stream: IO[bytes]) -> None:
+        self._path, self._descriptor = path, stream.fileno()
+
+    def read_version(self) -> tuple[bytes, Version]:
+        content = self._path.read_bytes()  # opening the file again makes NFS revalidate its cache
+        return content, {"content": content.hex()}
+
+    def swap(self, data: bytes, before: Version | None) -> Version | None:
+        if self.read_version()[1] != before:
+            return None
+        content = data.ljust(_RECORD_BYTES)  # overwritten in place, so that nobody reads an empty file
+        os.pwrite(self._descriptor, content, 0)
+        os.fsync(self._descriptor)
+        return {"content": content.hex()}
 
 
 def _open(path: Path) -> tuple[IO[bytes], bool]:
-    """The lock's file, and whether it is made by this call."""
+    """The lock's file, and whether this call has created it."""
     try:
-        return os.fdopen(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o666), "r+b", buffering=0), True
+        return open(path, "xb", buffering=0), True
     except FileExistsError:
         return open(path, "r+b", buffering=0), False
 
 
-def _take(file: IO[bytes], folder: Path) -> None:
-    """flock, waiting only for what a killed owner has left running."""
-    until = time.monotonic() + LAST_CHILDREN_S
-    while True:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            return
-        except BlockingIOError:
-            owner = owner_in(_read(Path(file.name)))
-            if not is_gone(owner) or time.monotonic() > until:
-                raise busy(folder, owner) from None
-        except OSError as error:
-            raise ArtifactError(
-                f"{folder} cannot be locked ({error.strerror}). Its file system does not support file locks: put "
-                "runs_dir on another file system."
-            ) from error
-        time.sleep(0.5)
+def _file_lock(path: Path) -> contextlib.AbstractContextManager[object]:
+    """Take the kernel's lock. Forked children, such as a reward's workers, do not inherit it."""
+    from filelock import FileLock, Timeout
 
-
-def _watch_other_machine(path: Path, folder: Path, beat_s: float) -> bool:
-    """Refuse a folder whose record, another machine's, still changes.
-
-    Returns:
-        Whether the record is that of an owner elsewhere who seems to be dead.
-    """
-    before = _read(path)
-    if "released" in owner_in(before) or owner_in(before).get("machine") == _machine():
-        return False  # in order, or by a process of this machine that the kernel knows to be gone
-    # An empty one may be another machine's that has just been made.
-    time.sleep(3 * beat_s)
-    now = _read(path)
-    if now != before:
-        raise busy(folder, owner_in(now) or owner_in(before))
-    return True
-
-
-def _watch_another_heir(path: Path, folder: Path, ours: dict[str, Any], beat_s: float) -> None:
-    """Refuse a folder that another machine has taken over in the same moment: of two, the later writer has it."""
-    time.sleep(beat_s)
-    if (owner := owner_in(_read(path))) != ours:
-        raise busy(folder, owner)
-
-
-def _write(file: IO[bytes], record: dict[str, Any]) -> None:
-    """Over the one before and as long, so that nobody ever reads an empty file, on the storage and not in a cache."""
-    os.pwrite(file.fileno(), json.dumps(record).encode().ljust(_RECORD_BYTES), 0)
-    os.fsync(file.fileno())
-
-
-def _read(path: Path) -> str:
     try:
-        return path.read_text(encoding="utf-8")
-    except OSError:
-        return ""
+        return FileLock(path, thread_local=False, fallback_to_soft=False).acquire(blocking=False)
+    except Timeout:
+        raise _busy(path.parent, owner_in(path.read_bytes())) from None
+    except OSError as error:
+        if error.errno not in (errno.ENOSYS, errno.ENOLCK, errno.EOPNOTSUPP):
+            raise storage_error(error, path) from error
+        raise ArtifactError(
+            f"{path.parent} cannot be locked ({error.strerror}). Its file system does not support file locks: put "
+            "runs_dir on another file system."
+        ) from error
 
 
-def owner_in(text: str) -> dict[str, Any]:
+def own_record() -> Record:
+    """Who holds a lock that this process takes now."""
+    return {**this_process(), "machine": _machine(), "user": _user(), "since": time.time()}
+
+
+def owner_in(content: bytes) -> Record:
     """What a record says; nothing where it is being written just now."""
     try:
-        found = json.loads(text)
+        record = json.loads(content)
     except ValueError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return record if isinstance(record, dict) else {}
 
 
-def busy(folder: Place, owner: dict[str, Any]) -> LockedError:
+def _busy(folder: Place, owner: Record) -> LockedError:
     """What a process is told that finds this record."""
     who = ""
-    if owner:
+    if "pid" in owner:
         since = datetime.fromtimestamp(float(owner.get("since", 0)), tz=UTC)
         who = (
-            f": process {owner.get('pid')} of {owner.get('user')} on {owner.get('host')}, "
+            f": process {owner['pid']} of {owner.get('user')} on {owner.get('host')}, "
             f"since {since:%Y-%m-%d %H:%M:%S} UTC"
         )
     return LockedError(

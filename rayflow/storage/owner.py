@@ -46,7 +46,7 @@ def owner_of(directory: Place) -> Owner:
 
 def _of_lock(lock: Place) -> Owner:
     try:
-        record = owner_in(lock.read_bytes().decode(errors="replace"))
+        record = owner_in(lock.read_bytes())
         updated = lock.stat().st_mtime
     except FileNotFoundError:
         return Owner("released")

@@ -9,8 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from rayflow.errors import ConfigError, LeaseError, LockedError
-from rayflow.storage import bucket_lock as locks
+from rayflow.runtime.processes import is_gone
 from rayflow.storage.bucket_lock import bucket_lock
+from rayflow.storage.lock import Claim
 from tests.pipeline.helpers import run_data, with_settings
 
 
@@ -26,7 +27,7 @@ def test_a_second_run_is_refused_until_the_first_has_ended(bucket, settings):
 
 
 def test_an_owner_elsewhere_is_known_by_its_beat(bucket, monkeypatch):
-    monkeypatch.setattr(locks, "is_alive", lambda owner: False)
+    monkeypatch.setattr("rayflow.storage.lock.is_alive", lambda owner: False)
     with bucket_lock(bucket / "run", 0.05), pytest.raises(LockedError), bucket_lock(bucket / "run", 2):
         pass
 
@@ -34,7 +35,8 @@ def test_an_owner_elsewhere_is_known_by_its_beat(bucket, monkeypatch):
 def test_of_two_heirs_of_a_silent_owner_one_takes_over(bucket):
     (bucket / "run/.lock").write_text(json.dumps({"host": "elsewhere", "pid": 1}))
     with ThreadPoolExecutor(2) as pool:
-        heirs = [pool.submit(locks._Held, bucket / "run", 0.1) for _ in range(2)]
+        claims = [Claim(bucket / "run/.lock", bucket / "run", 0.1) for _ in range(2)]
+        heirs = [pool.submit(claim.acquire, is_gone) for claim in claims]
     assert {type(heir.exception()) for heir in heirs} == {LockedError, type(None)}
 
 

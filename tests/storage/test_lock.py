@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import signal
@@ -22,10 +23,12 @@ import os, sys, time
 from pathlib import Path
 from rayflow.storage.lock import folder_lock
 with folder_lock(Path(sys.argv[1])):
-    if len(sys.argv) > 2 and os.fork() == 0:  # a child that outlives its parent, and has its files
+    if len(sys.argv) == 2:
+        print("held", flush=True)
+    elif os.fork() == 0:  # a child that outlives its parent
+        print("held", flush=True)
         time.sleep(float(sys.argv[2]))
         os._exit(0)
-    print("held", flush=True)
     time.sleep(60)
 """
 
@@ -55,7 +58,7 @@ def test_the_owner_is_named_by_machine_process_and_time(tmp_path: Path) -> None:
 def waits(monkeypatch):
     """The seconds for which the lock has slept."""
     slept = []
-    clock = SimpleNamespace(time=time.time, monotonic=time.monotonic, sleep=slept.append)
+    clock = SimpleNamespace(time=time.time, sleep=slept.append)
     monkeypatch.setattr("rayflow.storage.lock.time", clock)
     return slept
 
@@ -70,19 +73,28 @@ def test_the_lock_of_a_killed_process_is_taken_at_once(tmp_path: Path, waits) ->
     assert waits == []
 
 
-def test_what_a_killed_process_leaves_running_is_waited_for(tmp_path: Path) -> None:
-    process = holder(tmp_path, "1.5")
+def test_the_forked_child_of_a_killed_process_does_not_hold_the_lock(tmp_path: Path, waits) -> None:
+    process = holder(tmp_path, "5")
     process.send_signal(signal.SIGKILL)
     process.wait()
-    begin = time.monotonic()
     with folder_lock(tmp_path):
-        assert time.monotonic() - begin > 0.5
+        assert waits == []
+
+
+def test_a_file_system_without_locks_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def unsupported(*_: int) -> None:
+        raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
+
+    monkeypatch.setattr("fcntl.flock", unsupported)
+    with pytest.raises(ArtifactError, match="does not support file locks"), folder_lock(tmp_path):
+        pass
 
 
 def test_an_orderly_end_leaves_no_record(tmp_path: Path, waits) -> None:
     with folder_lock(tmp_path, beat_s=0.01):
+        begin = time.time()
         time.sleep(0.1)
-        assert json.loads((tmp_path / ".lock").read_text())["beat"] > 1
+        assert json.loads((tmp_path / ".lock").read_text())["beat"] > begin
     assert list(json.loads((tmp_path / ".lock").read_text())) == ["released"]
     with folder_lock(tmp_path):
         assert waits == []
@@ -129,21 +141,34 @@ def test_an_empty_record_may_be_another_machine_s_that_has_just_been_made(tmp_pa
     writer.join()
 
 
-def test_a_record_of_another_machine_that_stands_still_is_taken_over(tmp_path: Path) -> None:
+def test_a_record_of_another_machine_that_stands_still_is_taken_over(tmp_path: Path, capsys) -> None:
     (tmp_path / ".lock").write_text(elsewhere(5))
     begin = time.monotonic()
     with folder_lock(tmp_path, beat_s=0.1):
         assert json.loads((tmp_path / ".lock").read_text())["pid"] == os.getpid()
     assert time.monotonic() - begin >= 0.3
+    assert "Process 1 on node-7 holds the lock" in capsys.readouterr().err
+
+
+def test_an_owner_that_was_replaced_leaves_the_new_record_alone(tmp_path: Path) -> None:
+    with folder_lock(tmp_path):
+        (tmp_path / ".lock").write_text(elsewhere(1))
+    assert (tmp_path / ".lock").read_text() == elsewhere(1)
 
 
 def test_of_two_machines_that_take_over_at_once_the_later_writer_has_the_folder(tmp_path: Path) -> None:
     """On storage whose flock is each machine's own."""
     lock = tmp_path / ".lock"
     lock.write_text(elsewhere(5))
-    heir = threading.Timer(0.35, lambda: lock.write_text(elsewhere(0)))  # we have written at 0.3
+
+    def take_over() -> None:
+        while "claim" not in lock.read_text():
+            time.sleep(0.005)
+        lock.write_text(elsewhere(0))
+
+    heir = threading.Thread(target=take_over, daemon=True)
     heir.start()
-    with pytest.raises(ArtifactError, match="on node-7"), folder_lock(tmp_path, beat_s=0.1):
+    with pytest.raises(ArtifactError, match="on node-7"), folder_lock(tmp_path, beat_s=0.2):
         pass
     heir.join()
     assert lock.read_text() == elsewhere(0)
