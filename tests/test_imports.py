@@ -70,7 +70,11 @@ ONLY_IN = {
     "trackio": ["tracking/trackio.py"],
     "tensorboardX": ["tracking/tensorboard.py"],
     "deltalake": ["refresh/table/delta.py", "sources/files/delta.py"],
-    "obstore": ["storage/bucket/client.py"],
+    "obstore": [
+        "storage/bucket/client.py",
+        "storage/bucket/credentials.py",
+        "storage/bucket/google_federation.py",
+    ],
     "duckdb": ["viewer/query.py"],
     "datasketch": ["sources/dedup.py"],
 }

@@ -1,4 +1,4 @@
-"""Requests to a bucket: one client for each process, further tries, and errors as sentences. Alone imports obstore.
+"""Requests to a bucket: one client for each process, further tries, and errors as sentences.
 
 Clients are kept here and not in a `Bucket`, which travels to workers: a pickled client holds its keys.
 """

@@ -10,14 +10,13 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
-from functools import partial
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 from rayflow.errors import ConfigError, MissingPackageError
-from rayflow.storage.bucket.google_federation import bearer_token, federated_credentials
+from rayflow.storage.bucket.google_federation import federated_provider
 
 INSTANCE = "RAYFLOW_INSTANCE_CREDENTIALS"
 _ELSE = (
@@ -32,36 +31,16 @@ class Access:
 
     Attributes:
         settings: by the names that obstore and deltalake share.
-        renewed: botocore's credentials, which may expire; None where the settings are all that is needed.
-        federated: google-auth's credentials, likewise.
+        provider: one of `obstore.auth`, for credentials that expire; None where the settings are enough.
     """
 
     settings: dict[str, str] = field(repr=False)
-    renewed: Any = field(default=None, repr=False)
-    federated: Any = field(default=None, repr=False)
-
-    @property
-    def provider(self) -> Callable[[], dict[str, Any]] | None:
-        """What obstore calls for credentials that expire."""
-        if self.federated is not None:
-            return partial(bearer_token, self.federated)
-        return None if self.renewed is None else self.keys
+    provider: Callable[[], Any] | None = field(default=None, repr=False)
 
     @property
     def is_plain_http(self) -> bool:
         """Whether the user has named a server without TLS, which clients refuse unless they are told."""
         return any(self.settings.get(key, "").startswith("http://") for key in ("endpoint", "base_url"))
-
-    def keys(self) -> dict[str, Any]:
-        """The keys of `renewed` as they are now, as obstore asks for them."""
-        now = self.renewed.get_frozen_credentials()
-        return {
-            "access_key_id": now.access_key,
-            "secret_access_key": now.secret_key,
-            "token": now.token,
-            "expires_at": datetime.now(UTC)
-            + timedelta(minutes=10),  # botocore's are good for at least so long
-        }
 
     def storage_options(self) -> dict[str, str]:
         """The same for deltalake, which takes texts alone.
@@ -69,16 +48,15 @@ class Access:
         Raises:
             ConfigError: deltalake cannot use these credentials.
         """
-        if self.federated is not None:
+        keys = self.provider() if self.provider else {}
+        if keys and "access_key_id" not in keys:  # Google's bearer token
             raise ConfigError(
                 "A preference table on gs:// cannot use federated or impersonated credentials, which deltalake "
                 "does not read. Set GOOGLE_APPLICATION_CREDENTIALS to a service account's key, or unset it and "
                 f"set {INSTANCE}=1 for the node's instance identity."
             )
         found = self.settings | ({"allow_http": "true"} if self.is_plain_http else {})
-        if self.renewed is not None:
-            found |= {name: value for name, value in self.keys().items() if isinstance(value, str)}
-        return found
+        return found | {name: value for name, value in keys.items() if isinstance(value, str)}
 
 
 def access_to(scheme: str) -> Access:
@@ -129,8 +107,8 @@ def _amazon() -> Access:
         return Access(usual | _amazon_location(where) | {"skip_signature": "true"})
     if keys.keys() >= {"access_key_id", "secret_access_key"}:
         return Access(usual | _amazon_location(where) | keys)
-    credentials = _amazon_profile()
-    return Access(usual | _amazon_location(where), credentials)
+    provider = _amazon_profile()
+    return Access(usual | _amazon_location(where), provider)
 
 
 def _amazon_location(given: dict[str, str]) -> dict[str, str]:
@@ -159,13 +137,14 @@ def _amazon_location(given: dict[str, str]) -> dict[str, str]:
     return {key: value for key, value in found.items() if value} | given
 
 
-def _amazon_profile() -> Any:
+def _amazon_profile() -> Callable[[], Any]:
     """Credentials as the `aws` command finds them: profiles, single sign-on, a pod's role."""
     try:
         import botocore.exceptions
         import botocore.session
+        from obstore.auth.boto3 import Boto3CredentialProvider
     except ImportError:
-        raise MissingPackageError.of("botocore", "S3 without AWS_ACCESS_KEY_ID", "buckets") from None
+        raise MissingPackageError.of("boto3", "S3 without AWS_ACCESS_KEY_ID", "buckets") from None
     try:
         session = botocore.session.Session()
         if not _is_on(INSTANCE):
@@ -180,7 +159,8 @@ def _amazon_profile() -> Any:
             "There are no credentials for s3://. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; for "
             f"a public bucket AWS_SKIP_SIGNATURE=true. {_ELSE}"
         )
-    return credentials
+    # botocore's keys are good for 10 minutes at least; obstore would keep them for 30.
+    return Boto3CredentialProvider(session, ttl=timedelta(minutes=10))
 
 
 def _google() -> Access:
@@ -201,9 +181,9 @@ def _google() -> Access:
             f"GOOGLE_APPLICATION_CREDENTIALS. {_ELSE}"
         )
     if keys.keys() == {"application_credentials"} and (
-        federated := federated_credentials(keys["application_credentials"])
+        provider := federated_provider(keys["application_credentials"])
     ):
-        return Access(where, federated=federated)
+        return Access(where, provider)
     return Access(where | keys)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from datetime import UTC
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -13,8 +13,8 @@ _TYPES = ("external_account", "external_account_authorized_user", "impersonated_
 _SCOPES = ["https://www.googleapis.com/auth/cloud-platform"]
 
 
-def federated_credentials(path: str) -> Any:
-    """google-auth's credentials for a file of one of these types, with a first token; None for any other file.
+def federated_provider(path: str) -> Callable[[], Any] | None:
+    """The provider of tokens for a file of one of these types; None for any other file.
 
     Raises:
         ConfigError: the file is incomplete, or Google refuses it.
@@ -27,17 +27,19 @@ def federated_credentials(path: str) -> Any:
         return None
     try:
         from google.auth import exceptions
+        from obstore.auth.google import GoogleCredentialProvider
     except ImportError:
         raise MissingPackageError.of("google-auth", f"gs:// with '{info['type']}'", "buckets") from None
     try:
-        credentials = _credentials(info)
-        bearer_token(credentials)
+        provider = GoogleCredentialProvider(_credentials(info))
+        provider()  # an error inside a request would be taken for an outage
     except (exceptions.GoogleAuthError, ValueError, KeyError) as error:
         raise ConfigError(f"The credentials for gs:// in {path} cannot be used: {error}") from None
-    return credentials
+    return provider
 
 
 def _credentials(info: dict[str, Any]) -> Any:
+    """google-auth's generic loader is deprecated, and makes a request of its own to look up the project."""
     from google.auth import (
         aws,
         external_account_authorized_user,
@@ -55,13 +57,3 @@ def _credentials(info: dict[str, Any]) -> Any:
         aws if "environment_id" in source else pluggable if "executable" in source else identity_pool
     )
     return module.Credentials.from_info(info, scopes=_SCOPES)
-
-
-def bearer_token(credentials: Any) -> dict[str, Any]:
-    """A valid token, in the form that obstore asks for."""
-    from google.auth.transport.requests import Request
-
-    if not credentials.valid:
-        credentials.refresh(Request())
-    expiry = credentials.expiry
-    return {"token": credentials.token, "expires_at": expiry and expiry.replace(tzinfo=UTC)}
