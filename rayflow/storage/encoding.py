@@ -50,7 +50,7 @@ def encoding_of(sample: bytes) -> str:
     broken = known.count("\ufffd")
     if sum(character > "\x7f" for character in known) > 3 * broken:
         return "utf-8-sig"  # with some damage, which the reader will meet
-    if _is_western(sample):
+    if _is_western(sample):  # charset-normalizer takes short French, Spanish and Nordic texts for cp1250
         return "cp1252"
     from charset_normalizer import from_bytes
 

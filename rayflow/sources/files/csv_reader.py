@@ -1,22 +1,20 @@
-"""Tables in text: CSV and TSV as spreadsheets and libraries write them, and as people type them.
+"""Tables in text: CSV and TSV, parsed by Python's `csv` module.
 
-People type quotes that are part of a text. Python's reader takes a quote at the beginning of a cell for one that goes
-on to the next quote, however many rows lie between. Here a cell is quoted only if a quote closes it in front of a
-separator or the end of a line.
+The parser is strict. Otherwise a stray quote at the beginning of a cell would silently swallow every row up to the next
+quote.
 """
 
 from __future__ import annotations
 
 import csv
-import re
-from collections import Counter, defaultdict, deque
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import lru_cache
-from itertools import chain, dropwhile, repeat
-from typing import Any, NamedTuple
+from itertools import chain, repeat
+from typing import Any
 
 from rayflow.sources import limits
+from rayflow.sources.columns.names import is_asked
 from rayflow.sources.files.csv_types import ColumnTypes
 
 SEPARATORS = (",", ";", "\t", "|")
@@ -26,6 +24,7 @@ _FIRST_LINES = 100
 _FIRST_CHARACTERS = 16 << 20
 _TYPED_LINES, _TYPED_CHARACTERS = 10_000, 4 << 20
 """The part of a file that decides its columns' types. `datasets` also takes the first 10,000 rows."""
+_QUOTING = 'Enclose a cell that has quotes or separators in quotes, and double the quotes inside it, as in "Say ""hi"""'
 
 
 class SheetRow(dict[str, Any]):
@@ -58,26 +57,64 @@ def table_rows(file: Iterable[str]) -> Iterator[dict[str, Any]]:
     a comma is the decimal sign. Blank lines, and a title above the header, are no rows.
 
     Raises:
-        csv.Error: a row has more cells than the header.
+        csv.Error: a cell is wrongly quoted or too long, or a row has more cells than the header.
     """
     csv.field_size_limit(2**31 - 1)  # else a text of 128 KiB is an error
     lines = iter(file)
     first = _first_lines(lines, _FIRST_LINES, _FIRST_CHARACTERS)
     if first and (said := first[0].lstrip("\ufeff").strip().strip('"')).startswith("sep=") and len(said) == 5:
-        separator, first = said[4], first[1:]  # Excel's own line, which says it
+        separator, first = said[4], ["\n", *first[1:]]  # Excel's own line, which says it
         width = _width(first, separator)[1]
     else:
         separator, width = _separator(first)
     first += _first_lines(lines, _TYPED_LINES, _TYPED_CHARACTERS)
-    records = CsvRecords(chain(first, lines), separator)
+    records = _Records(chain(first, lines), separator)
     types = ColumnTypes(_sample_rows(first, separator, width))
-    return named_rows(csv.reader(records, delimiter=separator), width, lambda: f"line {records.line}", types)
+    return named_rows(records, width, lambda: f"line {records.line}", types)
+
+
+class _Records:
+    """The cells of each record.
+
+    Attributes:
+        line: the number of the line in which the current record begins.
+    """
+
+    def __init__(self, lines: Iterable[str], separator: str) -> None:
+        self.line = 1
+        self._lines, self._separator = lines, separator
+        self._record: list[str] = []  # its lines
+        self._length = 0
+
+    def __iter__(self) -> Iterator[list[str]]:
+        try:
+            for cells in csv.reader(map(self._add, self._lines), delimiter=self._separator, strict=True):
+                self._check_spaces(cells)
+                yield cells
+                self.line += len(self._record)
+                self._record, self._length = [], 0
+        except csv.Error as error:
+            raise csv.Error(f"the row in line {self.line} is wrongly quoted ({error}). {_QUOTING}") from None
+
+    def _add(self, line: str) -> str:
+        self._record.append(line)
+        self._length += len(line)
+        if self._length > limits.MAX_ROW_CHARACTERS:
+            raise csv.Error(f"no quote closes it within {limits.MAX_ROW_CHARACTERS >> 20} MiB")
+        return line
+
+    def _check_spaces(self, cells: list[str]) -> None:
+        """After a space, the parser takes a cell's quotes for text, and splits the cell at its separators."""
+        for cell in cells:
+            if cell[:1] == " " and cell.lstrip(" ")[:1] == '"':
+                is_enclosed = '"' + cell.replace('"', '""') + '"' in "".join(self._record)
+                if not is_enclosed:
+                    raise csv.Error("a space comes before the opening quote")
 
 
 def _sample_rows(lines: Sequence[str], separator: str, width: int) -> Iterator[dict[str, Any]]:
-    records = CsvRecords(lines, separator, is_sample=True)
     with suppress(csv.Error):  # it is raised, with its line, when that row is read
-        yield from named_rows(csv.reader(records, delimiter=separator), width)
+        yield from named_rows(_Records(lines, separator), width)
 
 
 def _first_lines(lines: Iterator[str], num_lines: int, num_characters: int) -> list[str]:
@@ -92,17 +129,31 @@ def _first_lines(lines: Iterator[str], num_lines: int, num_characters: int) -> l
 
 
 def _separator(lines: Sequence[str]) -> tuple[str, int]:
-    """What separates the cells, and how many most rows have."""
+    """What separates the cells, and how many most rows have.
+
+    `csv.Sniffer` fails on a single column, and takes the commas in a TSV file's texts for separators.
+
+    Raises:
+        csv.Error: the header names a prompt among several columns, but no separator fits the rows.
+    """
     found = {each: _width(lines, each) for each in SEPARATORS}
     best = max(found, key=lambda each: found[each])
     share, width = found[best]
-    return (best, width) if width > 1 and share > 0.5 else (_NONE, 1)
+    if width > 1 and share > 0.5:
+        return best, width
+    header = read_header(next((line for line in lines if line.strip()), ""))
+    if len(header) > 1 and any(map(is_asked, header)):
+        raise csv.Error(
+            f"the header has {len(header)} names, but most rows have not as many cells. {_QUOTING}"
+        )
+    return _NONE, 1
 
 
 def _width(lines: Sequence[str], separator: str) -> tuple[float, int]:
     """The share of rows that have as many cells as most have, and that number; a single cell is no table."""
-    records = CsvRecords(dropwhile(str.isspace, lines), separator, is_sample=True)
-    widths = Counter(len(row) for row in csv.reader(records, delimiter=separator) if any(map(str.strip, row)))
+    # The last record is dropped: it is the added blank line, or a record that the end of the sample has truncated.
+    *records, _ = csv.reader([*lines, "\n"], delimiter=separator)
+    widths = Counter(len(cells) for cells in records if any(map(str.strip, cells)))
     several = {width: number for width, number in widths.items() if width > 1}
     width = max(several, key=lambda width: (several[width], width), default=1)
     return several.get(width, 0) / max(1, widths.total()), width
@@ -163,98 +214,3 @@ def read_header(line: str) -> list[str]:
     """The names in a line that might be a table's first one, by whichever separator it has most of."""
     separator = max(SEPARATORS, key=line.count)
     return [cell.strip().strip('"') for cell in line.lstrip("\ufeff").rstrip("\r\n").split(separator)]
-
-
-class _Forms(NamedTuple):
-    """How a line can go on, at the beginning of a record and within a quoted cell; and single cells."""
-
-    closed: tuple[re.Pattern[str], re.Pattern[str]]
-    opened: tuple[re.Pattern[str], re.Pattern[str]]
-    cell: re.Pattern[str]
-
-
-@lru_cache
-def _forms(separator: str) -> _Forms:
-    mark, end = re.escape(separator), r"[\r\n]*\Z"
-    quoted = r'[^"]*+(?:""[^"]*+)*+'
-    cell = rf'(?:"{quoted}"|(?! *")[^{mark}\r\n]*+)'
-    closed = rf"(?:{mark}{cell})*+{end}"
-    opened = rf'(?:{mark}{cell}(?={mark}))*+{mark}"{quoted}\Z'
-    return _Forms(
-        closed=(re.compile(f"{cell}{closed}"), re.compile(f'{quoted}"{closed}')),
-        opened=(
-            re.compile(rf'"{quoted}\Z|{cell}{opened}'),
-            re.compile(rf'{quoted}\Z|{quoted}"{opened}'),
-        ),
-        cell=re.compile(
-            rf' *"(?P<escaped>(?:[^"\\]|\\.|"")*+)" *(?={mark}|{end})|'
-            rf' *"(?P<plain>[^{mark}\r\n]*)" *(?={mark}|{end})|(?P<bare>[^{mark}\r\n]*)'
-        ),
-    )
-
-
-class CsvRecords:
-    """Records that Python's reader reads as they are meant, one by one.
-
-    Args:
-        lines: of the table, with their ends.
-        separator: between its cells.
-        is_sample: the lines are a table's beginning, and may end within a record, which is then left out.
-
-    Attributes:
-        line: the number of the last line that was read.
-    """
-
-    def __init__(self, lines: Iterable[str], separator: str, is_sample: bool = False) -> None:
-        self.line = 0
-        self._lines, self._separator, self._is_sample = iter(lines), separator, is_sample
-        self._forms = _forms(separator)
-        self._again: deque[str] = deque()
-
-    def __iter__(self) -> Iterator[str]:
-        while (line := self._next()) is not None:
-            if '"' not in line or self._forms.closed[0].match(line):
-                yield line
-            elif not self._forms.opened[0].match(line):
-                yield self._quoted(line)
-            elif (whole := self._whole(line)) is not None:
-                yield whole
-
-    def _next(self) -> str | None:
-        line = self._again.popleft() if self._again else next(self._lines, None)
-        self.line += line is not None
-        return line
-
-    def _whole(self, first: str) -> str | None:
-        """A record of several lines; of one whose quote nothing closes within a row's limit, the first line."""
-        parts, length = [first], len(first)
-        while length < limits.MAX_ROW_CHARACTERS and (line := self._next()) is not None:
-            parts.append(line)
-            length += len(line)
-            if '"' not in line:
-                continue
-            if self._forms.closed[1].match(line):
-                return "".join(parts)
-            if not self._forms.opened[1].match(line):
-                break
-        else:
-            if self._is_sample:
-                return None
-        self._again.extendleft(reversed(parts[1:]))
-        self.line -= len(parts) - 1
-        return self._quoted(first)
-
-    def _quoted(self, line: str) -> str:
-        """A line whose quotes are a part of its texts, or are written in another way, as Python's reader wants it."""
-        cells, at = [], 0
-        while True:
-            found = self._forms.cell.match(line, at)
-            assert found is not None  # a bare cell may be empty
-            if (escaped := found["escaped"]) is not None:
-                text = escaped.replace('""', '"').replace('\\"', '"')
-            else:
-                text = found["bare"] if found["plain"] is None else found["plain"]
-            cells.append('"' + text.replace('"', '""') + '"')
-            at = found.end() + 1
-            if line[found.end() : at] != self._separator:
-                return self._separator.join(cells) + "\n"

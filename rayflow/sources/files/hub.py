@@ -2,6 +2,8 @@
 
 What a data set's card says of its configurations and splits counts, and else the names of its files and folders. Of one
 that only a script can build, the hub's own copy in Parquet is taken.
+
+`datasets` cannot resolve the files instead: offline, it finds only what it has itself converted to Arrow.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""JSON of any layout to rows: a value a line, one array, one object with the rows in it, or values one after another.
+"""JSON to rows: a value a line, one array, or one object with the rows in it.
 
-An array's values are read one by one, so that it need not fit into memory.
+Python's `json` parses all three. The streaming parser ijson rejects the `NaN` that Python writes, and silently changes
+half an emoji into "?", so `_Array` hands an array's values to `json` one by one instead.
 """
 
 from __future__ import annotations
@@ -16,12 +17,10 @@ from rayflow.errors import DataError
 from rayflow.sources import limits
 from rayflow.sources.columns.conversations import conversation
 from rayflow.sources.columns.names import by_role
-from rayflow.sources.files.lines import lines_of, too_much_space
+from rayflow.sources.files.lines import BLOCK, lines_of, too_much_space
 from rayflow.sources.files.splits import with_splits
 
-_BLOCK = 1 << 16
 _DECODER = json.JSONDecoder()
-_BETWEEN = re.compile(r"\s*,?\s*")
 _SIGN = re.compile(r"\S")
 _ROWS = ("data", "rows", "examples", "items", "instances", "records", "samples", "questions")
 """What the list of rows is called in an object that has other lists too."""
@@ -46,25 +45,28 @@ def json_values(
         DataError: it is not JSON, or past a limit; names the line.
     """
     begin = first.lstrip()[:1]
+    if begin == "{" and not first.endswith("\n"):
+        first += text.readline(limits.MAX_DOCUMENT_BYTES)
     try:
         value = json.loads(first)
     except (ValueError, RecursionError) as error:
         if begin == "[":
-            yield from with_splits(path, part, _array(_Scanner(path, first, text, before)))
-        elif begin == "{" and _is_cut(error, first):
-            yield from _one_after_another(_Scanner(path, first, text, before), part)
-        elif first.strip():
+            yield from with_splits(path, part, _Array(path, first, text, before))
+        elif begin == "{" and _is_truncated(error):
+            yield from _inside(path, _document(path, first, text, before), part)
+        else:
             yield from with_splits(path, part, _lines(path, lines_of(text, first, before), before))
         return
     before += first.count("\n")
     rows = _lines(path, lines_of(text, before=before), before)
     if following := list(islice(rows, 1)):
-        rows = chain(following, rows)
-        yield from with_splits(path, part, chain([value], rows))
+        yield from with_splits(path, part, chain([value], following, rows))
     elif isinstance(value, list):
         yield from with_splits(path, part, value)
+    elif path.suffixes[:1] == [".jsonl"] and len(first) <= BLOCK:
+        yield value  # a longer line may be a whole dataset under the wrong extension
     else:
-        yield from [value] if path.suffixes[:1] == [".jsonl"] else _inside(path, value, part)
+        yield from _inside(path, value, part)
 
 
 def _lines(path: Path, lines: Iterator[str], before: int) -> Iterator[Any]:
@@ -72,149 +74,101 @@ def _lines(path: Path, lines: Iterator[str], before: int) -> Iterator[Any]:
         if not line.strip():
             continue
         try:
-            yield from _values(line)
-        except RecursionError:
-            raise limits.row_too_deep(f"line {number}") from None
-        except ValueError as error:  # JSON's own, or a number of too many digits
-            raise DataError(f"Data file '{path}', line {number} is not JSON: {error}") from None
+            yield json.loads(line)
+        except (ValueError, RecursionError) as error:
+            raise _unreadable(path, error, number) from None
 
 
-def _values(line: str) -> list[Any]:
-    """The value of a line; several where the line breaks between them are lost, or were replaced by commas."""
+def _document(path: Path, first: str, text: IO[str], before: int) -> Any:
+    """An object over several lines, which is parsed as a whole."""
+    content = first + text.read(max(0, limits.MAX_DOCUMENT_BYTES - len(first)))
     try:
-        return [json.loads(line)]
-    except json.JSONDecodeError as error:
-        if error.msg != "Extra data":
-            raise
-        found, at, failed = [], 0, error
-    while at < len(line):
-        try:
-            value, at = _DECODER.raw_decode(line, at)
-        except json.JSONDecodeError:
-            raise failed from None
-        found.append(value)
-        at = _BETWEEN.match(line, at).end()  # type: ignore[union-attr]  # it matches nothing, too
-    if not all(isinstance(value, dict) for value in found):
-        raise failed
-    return found
+        value = json.loads(content)
+    except (ValueError, RecursionError) as error:
+        if not (_is_truncated(error) and text.read(1)):
+            raise _unreadable(path, error, before + getattr(error, "lineno", 1)) from None
+    else:
+        if not text.read(1):
+            return value
+    raise limits.LimitError(
+        f"it is one JSON object of more than {limits.MAX_DOCUMENT_BYTES >> 20} MiB, which is the limit. "
+        "Write it as JSON Lines or as an array of rows, which have no size limit."
+    )
 
 
-class _Scanner:
-    """Takes one value after another off a text, of which no more is held than the value needs."""
+class _Array:
+    """The values of a JSON array. No more of the text is held than the current value needs."""
 
     def __init__(self, path: Path, begin: str, rest: IO[str], before: int) -> None:
-        self.path, self._text, self._rest = path, begin, rest
-        self._at, self._lines = 0, before
-        self._decode = json.JSONDecoder().raw_decode
+        self._path, self._text, self._rest = path, begin, rest
+        self._at, self._lines = begin.index("[") + 1, before
 
-    def next_sign(self) -> str:
-        """The next character that is no white space; "" at the end. It is not taken."""
-        skipped = 0
-        while (found := _SIGN.search(self._text, self._at)) is None:
-            skipped += len(self._text) - self._at
-            self._at = len(self._text)
-            if skipped > limits.MAX_ROW_CHARACTERS:
-                raise too_much_space(self._lines + 1)
-            if not self._more():
+    def __iter__(self) -> Iterator[Any]:
+        while self._next_sign() != "]":
+            yield self._value()
+            if self._next_sign() == ",":
+                self._at += 1
+            elif self._next_sign() != "]":
+                raise _unreadable(self._path, "a comma or the closing bracket is missing", self._line)
+        self._at += 1
+        if self._next_sign():
+            raise _unreadable(self._path, "there is extra data after the closing bracket", self._line)
+
+    @property
+    def _line(self) -> int:
+        return self._lines + self._text.count("\n", 0, self._at) + 1
+
+    def _next_sign(self) -> str:
+        """Move to the next character that is no white space, and return it; "" at the end."""
+        while (sign := _SIGN.search(self._text, self._at)) is None:
+            if len(self._text) - self._at > limits.MAX_ROW_CHARACTERS:
+                raise too_much_space(self._line)
+            if not self._read_more():
                 return ""
-        self._at = found.start()
-        return found[0]
+        self._at = sign.start()
+        return sign[0]
 
-    def take_sign(self) -> str:
-        """The same, taken."""
-        sign = self.next_sign()
-        self._at += len(sign)
-        return sign
-
-    def value(self, may_hold_rows: bool = False) -> Any:
-        """The value that begins here; one that may hold all rows may be larger than a row."""
-        self.next_sign()
+    def _value(self) -> Any:
         while True:
             try:
-                value, end = self._decode(self._text, self._at)
-            except RecursionError:
-                raise limits.row_too_deep(f"line {self._line(self._at)}") from None
-            except ValueError as error:
-                self._check_length(error, may_hold_rows)
-                if not (_is_cut(error, self._text) and self._more()):
-                    raise self.error(
-                        str(getattr(error, "msg", error)), getattr(error, "pos", self._at)
-                    ) from None
+                value, end = _DECODER.raw_decode(self._text, self._at)
+            except (ValueError, RecursionError) as error:
+                if _is_truncated(error) and len(self._text) - self._at > limits.MAX_ROW_CHARACTERS:
+                    raise limits.row_too_large(f"line {self._line}") from None
+                if not (_is_truncated(error) and self._read_more()):
+                    line = (
+                        self._lines + error.lineno if isinstance(error, json.JSONDecodeError) else self._line
+                    )
+                    raise _unreadable(self._path, error, line) from None
             else:
-                if end < len(self._text) or not self._more():  # a number may go on
+                if end < len(self._text) or not self._read_more():  # a number may continue
                     self._at = end
                     return value
 
-    def _check_length(self, error: ValueError, may_hold_rows: bool) -> None:
-        """Refuse a value that is unfinished and already too long."""
-        if not isinstance(error, json.JSONDecodeError) or len(self._text) <= limits.MAX_ROW_CHARACTERS:
-            return
-        start = error.pos if may_hold_rows else self._at  # of an unfinished string, its start
-        if not _is_cut(error, self._text):
-            return
-        if len(self._text) - start > limits.MAX_ROW_CHARACTERS:
-            raise limits.row_too_large(f"line {self._line(start)}")
-        if len(self._text) - self._at >= limits.MAX_DOCUMENT_BYTES:
-            raise limits.LimitError(
-                f"it is one JSON object of more than {limits.MAX_DOCUMENT_BYTES >> 20} MiB, which is the limit. "
-                "Write it as JSON Lines or as an array of rows, which have no size limit."
-            )
-
-    def _line(self, at: int) -> int:
-        return self._lines + self._text.count("\n", 0, at) + 1
-
-    def error(self, said: str, at: int | None = None) -> DataError:
-        """What is wrong, and in which line."""
-        line = self._line(self._at if at is None else at)
-        return DataError(f"Data file '{self.path}' is not a JSON array or object: {said}, in line {line}.")
-
-    def _more(self) -> bool:
+    def _read_more(self) -> bool:
         """Read as much again as is held, so that a long value costs no more than its length."""
-        read = self._rest.read(max(_BLOCK, len(self._text) - self._at))
-        self._lines += self._text.count("\n", 0, self._at)
-        self._text, self._at = self._text[self._at :] + read, 0
-        return bool(read)
+        more = self._rest.read(max(BLOCK, len(self._text) - self._at))
+        if more:
+            self._lines, self._text, self._at = self._line - 1, self._text[self._at :] + more, 0
+        return bool(more)
 
 
-def _is_cut(error: Exception, text: str) -> bool:
+def _is_truncated(error: Exception) -> bool:
     """Whether a text is no JSON because it ends too early."""
-    if not isinstance(error, json.JSONDecodeError):
+    if not isinstance(error, json.JSONDecodeError) or error.msg == "Extra data":
         return False
-    if error.msg == "Extra data":
-        return False
-    return error.msg.startswith("Unterminated string") or error.pos >= len(text.rstrip()) - 8
+    return error.msg.startswith("Unterminated string") or error.pos >= len(error.doc.rstrip()) - 8
 
 
-def _array(scanner: _Scanner) -> Iterator[Any]:
-    scanner.take_sign()
-    if scanner.next_sign() == "]":
-        scanner.take_sign()
-    else:
-        sign = ","
-        while sign == ",":
-            if scanner.next_sign() == "]":  # behind a last comma, which people leave there
-                scanner.take_sign()
-                break
-            yield scanner.value()
-            sign = scanner.take_sign()
-        if sign not in ("]", ","):
-            raise scanner.error("a comma or the closing bracket is missing after a row")
-    if scanner.next_sign():
-        raise scanner.error("there is extra data after the closing bracket")
-
-
-def _one_after_another(scanner: _Scanner, part: str | None) -> Iterator[Any]:
-    """Values over several lines each; a single one may hold the rows."""
-    value = scanner.value(may_hold_rows=True)
-    if not scanner.next_sign():
-        yield from _inside(scanner.path, value, part)
-        return
-    yield value
-    while sign := scanner.next_sign():
-        if sign == ",":
-            scanner.take_sign()
-        if scanner.next_sign():
-            yield scanner.value()
+def _unreadable(path: Path, cause: Exception | str, line: int) -> DataError:
+    if isinstance(cause, RecursionError):
+        return limits.row_too_deep(f"line {line}")
+    if isinstance(cause, json.JSONDecodeError):
+        if cause.msg == "Extra data":
+            cause = "more follows a complete value. Write one row a line, without commas between the rows"
+        else:
+            cause = cause.msg.removesuffix(" at").removesuffix(" starting")
+    return DataError(f"Data file '{path}', line {line} is not JSON: {cause}.")
 
 
 def _inside(path: Path, value: Any, part: str | None) -> list[Any]:

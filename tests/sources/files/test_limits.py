@@ -76,12 +76,15 @@ LARGE, DEEP, PACKED, BLANK = (
 ZEROS = bytes(3_000_000)
 STRAY_CELL = b'<row><c r="A1"><v>1</v></c></row><row><c r="XFD1048576" t="n"><v>1</v></c></row>'
 REFUSED = {
-    "first.jsonl": (json.dumps({"prompt": LONG}), f"line 1 is {LARGE}"),
+    "first.jsonl": (json.dumps({"prompt": LONG}), f"row 1 is {LARGE}"),
     "third.jsonl": (f"\n{ROW.decode()}{json.dumps({'prompt': LONG})}", f"line 3 is {LARGE}"),
     "array.json": (json.dumps([{"prompt": "a"}, {"prompt": LONG}]), LARGE),
     "object.json": (json.dumps({"data": [{"prompt": "a"}] * 60_000}), "one JSON object of more than"),
     "a.txt": (f"a\n{LONG}", f"line 2 is {LARGE}"),
     "a.csv": (f"prompt,target\na,{LONG}", f"line 2 is {LARGE}"),
+    "unclosed.csv": ('prompt,target\n"a,b\n' + "c,d\n" * 30_000, "line 2 .*no quote closes it within"),
+    "indented.json": (json.dumps({"data": [{"prompt": "a"}] * 60_000}, indent=1), "one JSON object of more"),
+    "broken.jsonl": (b'{"prompt": "a"\n' + ROW * 60_000, "line 2 is not JSON"),
     "a.parquet": (parquet("a", LONG), f"row 2 is {LARGE}"),
     "metadata.parquet": (parquet(LONG * 2), f"row 1 is {LARGE}"),
     "deep.jsonl": (nested(900), DEEP),

@@ -150,7 +150,7 @@ BROKEN = {
     "broken.parquet": (b"PAR1 nothing", "broken.parquet.*cannot be read"),
     "bad.jsonl": (b'{"prompt": "a"}\n{oops\n', "bad.jsonl', line 2 is not JSON"),
     "long.jsonl": (b'{"prompt": ' + b"1" * 5000 + b"}", "long.jsonl', line 1 is not JSON"),
-    "bad.json": (b'[{"prompt": "a"},\n {oops]', "bad.json' is not a JSON array.*line 2"),
+    "bad.json": (b'[{"prompt": "a"},\n {oops]', "bad.json', line 2 is not JSON"),
     "damaged.jsonl": (
         '{"prompt": "für ältere Bäume"}'.encode() + b"\n\xff",
         "cannot be read as utf-8.*after",

@@ -17,7 +17,7 @@ import pytest
 from rayflow.config import PromptSource
 from rayflow.core.rows import Example, Failure
 from rayflow.errors import DataError
-from rayflow.sources.files.locate import doubts
+from rayflow.sources.files.locate import doubts, read_rows
 from rayflow.sources.read import read
 
 CORN, TOMATOES = "Which colour has ripe corn?", "And tomatoes, peppers, or plums?"
@@ -75,14 +75,11 @@ FILES: dict[str, str | bytes | Callable[[], bytes]] = {
     "array.txt": json.dumps([{"prompt": CORN}, {"prompt": TOMATOES}]),
     "array.csv": json.dumps([{"prompt": CORN}, {"prompt": TOMATOES}], indent=1),
     "lines.csv": LINES,
-    "without line breaks.jsonl": LINES.replace("\n", ""),
-    "commas behind rows.jsonl": LINES.replace("\n", ",\n"),
     "a last comma.json": "[" + LINES.replace("\n", ",\n") + "]",
     "split by pandas.json": json.dumps(
         {"columns": ["prompt"], "index": [0, 1], "data": [[CORN], [TOMATOES]]}
     ),
     "values of pandas.json": json.dumps([["prompt", "target"], [CORN, "Yellow."], [TOMATOES, "Red."]]),
-    "a space behind commas.csv": f'id, prompt\n1, "{CORN}"\n2, "{TOMATOES}"\n',
     "a table.xls": f"id\tprompt\n1\t{CORN}\n2\t{TOMATOES}\n",
     "tar.tar.gz": lambda: gzip.compress(tar({"data/a.jsonl": LINES.encode()})),
     "packed within.zip": lambda: archive({"a.jsonl.gz": gzip.compress(LINES.encode())}),
@@ -102,9 +99,6 @@ FILES: dict[str, str | bytes | Callable[[], bytes]] = {
     "by names.json": json.dumps({"q1": {"prompt": CORN}, "q2": {"prompt": TOMATOES}}),
     "columns.json": json.dumps({"prompt": [CORN, TOMATOES], "target": ["Yellow.", "Red."]}),
     "columns of pandas.json": json.dumps({"prompt": {"0": CORN, "1": TOMATOES}}),
-    "one after another.json": "\n".join(
-        json.dumps({"prompt": prompt}, indent=1) for prompt in (CORN, TOMATOES)
-    ),
 }
 
 
@@ -127,25 +121,44 @@ def test_a_file_is_read_as_it_was_saved(tmp_path: Path, name: str) -> None:
 
 
 QUOTES = {
+    "an inch": ('How long is 5"?', 'How long is 5"?'),
+    "doubled": ('"Is it ""ripe, soft"", or not?"', 'Is it "ripe, soft", or not?'),
+    "after a space": ('" ""Ripe""?"', ' "Ripe"?'),
+    "over lines": ('"First\nthen ""second"", and\n\nthird"', 'First\nthen "second", and\n\nthird'),
+    "longer than the sample": ('"' + "line\n" * 200 + '"', "line\n" * 200),
+}
+STRAY_QUOTES = {
     "part of a text": '"Corn" is what colour?',
     "never closed": '"Corn is what colour?',
-    "an inch": 'How long is 5"?',
     "as JSON has them": r'"Is it \"ripe, soft\", or not?"',
-    "doubled": '"Is it ""ripe, soft"", or not?"',
-    "over lines": '"First\nthen ""second"", and\n\nthird"',
+    "after a space": ' "Ripe, or not?"',
 }
-MEANT = {"as JSON has them": 'Is it "ripe, soft", or not?', "doubled": 'Is it "ripe, soft", or not?'}
+
+
+def table_with(folder: Path, cell: str, separator: str) -> PromptSource:
+    rows = [("prompt", "target"), ("One?", "1"), (cell, "2"), ("Three?", "3"), ('"Four?"', "4")]
+    return saved(folder, "a.csv", "".join(f"{separator.join(row)}\n" for row in rows))
 
 
 @pytest.mark.parametrize("separator", [",", "\t", ";"])
-@pytest.mark.parametrize("kind", QUOTES)
-def test_quotes_that_people_type_swallow_no_rows(tmp_path: Path, kind: str, separator: str) -> None:
-    rows = [("prompt", "target"), ("One?", "1"), (QUOTES[kind], "2"), ("Three?", "3"), ('"Four?"', "4")]
-    source = saved(tmp_path, "a.csv", "".join(f"{separator.join(row)}\n" for row in rows))
-    meant = 'First\nthen "second", and\n\nthird' if kind == "over lines" else MEANT.get(kind, QUOTES[kind])
-    assert [(row.prompt, row.target) for row in read(source)] == [
+@pytest.mark.parametrize(("cell", "meant"), QUOTES.values(), ids=QUOTES)
+def test_quoted_cells_are_read(tmp_path: Path, cell: str, meant: str, separator: str) -> None:
+    assert [(row.prompt, row.target) for row in read(table_with(tmp_path, cell, separator))] == [
         *(("One?", "1"), (meant, "2"), ("Three?", "3"), ("Four?", "4")),
     ]
+
+
+@pytest.mark.parametrize("separator", [",", "\t", ";"])
+@pytest.mark.parametrize("cell", STRAY_QUOTES.values(), ids=STRAY_QUOTES)
+def test_a_stray_quote_swallows_no_rows_and_is_named(tmp_path: Path, cell: str, separator: str) -> None:
+    with pytest.raises(DataError, match="line 3 is wrongly quoted.*double the quotes"):
+        prompts_of(table_with(tmp_path, cell, separator))
+
+
+def test_an_array_keeps_what_pythons_json_writes(tmp_path: Path) -> None:
+    rows = [{"prompt": f"{i} \ud83d " + "x" * 999, "score": float("nan"), "id": 10**30} for i in range(200)]
+    source = saved(tmp_path, "a.json", json.dumps(rows))
+    assert json.dumps([row.values for row in read_rows(source)]) == json.dumps(rows)
 
 
 @pytest.mark.parametrize(("space", "answer"), [("", " Yellow."), (" ", "Yellow.")])
@@ -202,6 +215,11 @@ REFUSED = {
         "2 columns are named 'target'",
     ),
     "too many cells": ("a.csv", f"prompt,target\n{CORN},Yellow, I say\nb,c\nd,e\n", "line 2 has 3 cells"),
+    "a stray quote in the only row": ("a.csv", 'prompt,target,id\na,"b,"c\n', "the header has 3 names"),
+    "no line breaks": ("a.jsonl", LINES.replace("\n", ""), "line 1 .* Write one row a line"),
+    "commas between lines": ("a.jsonl", LINES.replace("\n", ",\n"), "line 1 .* without commas"),
+    "indented rows": ("a.json", LINES.replace("{", "{\n"), "line 3 .* Write one row a line"),
+    "a truncated array": ("a.json", '[{"prompt": "a"}', "the closing bracket is missing"),
 }
 
 
