@@ -27,7 +27,17 @@ def _text_keys(value: Any) -> Any:
 
 SplitRule = Literal["normalized", "exact"]
 Role = Literal[
-    "prompt", "messages", "system", "tools", "target", "response", "reward", "reasoning", "finish_reason"
+    "prompt",
+    "messages",
+    "system",
+    "tools",
+    "target",
+    "chosen",
+    "rejected",
+    "response",
+    "reward",
+    "reasoning",
+    "finish_reason",
 ]
 
 
@@ -74,8 +84,9 @@ class PromptSource(Options):
         split_by: a column, such as a task or a customer, whose rows stay on one side of every split. It is hashed in
             place of the user message.
         columns: the column of each role, such as {prompt: data.question, response: choices.0.message}. A path leads
-            into objects and lists. The roles are prompt, messages, system, tools and target; a log also has response,
-            reward, reasoning and finish_reason. A role that is not named is found by its usual names.
+            into objects and lists. The roles are prompt, messages, system, tools, target, chosen and rejected; a log
+            also has response, reward, reasoning and finish_reason. A role that is not named is found by its usual
+            names.
         reward_column: the same as `columns.reward`. With false, no column is a rating, and the configured reward
             scores a log's responses.
         reward_values: the number for each rating, such as {like: 1, dislike: 0}. Null marks a response as unrated.

@@ -38,7 +38,7 @@ from rayflow.sources.base import (
 from rayflow.sources.columns.canonical import UNREAD, Canonical
 from rayflow.sources.columns.named import NamedColumns, NamedRow
 from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty
-from rayflow.sources.columns.paths import MISSING, value_at
+from rayflow.sources.columns.paths import MISSING, columns_line, value_at
 from rayflow.sources.columns.winners import Verdicts
 from rayflow.sources.dedup import (
     normalized,
@@ -325,7 +325,8 @@ class RowReader:
         if not is_asked and isinstance(values.get("chosen"), str) and (names := _may_ask(found)):
             raise RowError(
                 EMPTY_PROMPT,
-                f"has no recognized prompt column: if '{names[0]}' is the prompt, rename it to 'prompt'",
+                f"has no recognized prompt column: if '{names[0]}' is the prompt, set "
+                f"{columns_line('prompt', names[0])} next to path",
             )
         made = preference_of_turns(values) if of_turns else self._layout.example(values)
         if self._of_one and made.pairs and "responses" not in values:

@@ -32,6 +32,8 @@ MAX_ROWS, _MAX_CHARACTERS = 20_000, 100_000_000
 _OPEN_TURN = re.compile(r"\nassistant\s*\Z")
 """How a rendered prompt ends when it was decoded without its special tokens."""
 _SAMPLES, _FIRST, _COLUMNS = 2, 200, 200
+PAIR_LINE = "columns: {chosen: BETTER, rejected: WORSE}"
+"""It names no columns, since a wrong guess would reverse every pair."""
 
 
 @dataclass
@@ -180,10 +182,16 @@ class Survey:
                 "part of the question, name it in prompt_template next to path."
             )
         if unused:
+            may_be_pair = len(unused) > 1 and not self.num_responses
             told.append(
                 f"{_subject(unused)} not read, so the model will not see that content. A reward can use a column, "
                 "for example a function with a parameter of that name. Content that the model should see or "
                 "learn belongs in the prompt or the response; tests and gold answers do not."
+                + (
+                    f" If two of them are a preference pair, set {PAIR_LINE} next to path."
+                    if may_be_pair
+                    else ""
+                )
             )
         return told
 

@@ -24,18 +24,15 @@ from rayflow.sources.columns.names import (
     ANSWER_TEXT,
     ANSWERS,
     RANKS,
-    REFERENCES,
     SCORES,
     Columns,
+    first_column,
     numbered,
     standard,
 )
 from rayflow.sources.columns.winners import Verdicts, is_good, is_number, named, names_one, number, score_of
 
 _AS_THEY_ARE = ("finish_reasons", "finish_reason_chosen", "finish_reason_rejected", "pairs")
-
-_BESIDE_A_GOOD_ONE = ("bad", "negative", "lose", "loser", "y_l")
-"""Names of worse answers that alone may say something else, such as that the only answer is bad."""
 
 
 def put_answers(columns: Columns, verdicts: Verdicts) -> RowError | None:
@@ -57,13 +54,13 @@ def put_answers(columns: Columns, verdicts: Verdicts) -> RowError | None:
     chosen, rejected = (columns.name_of(role, _is_answer) for role in ("chosen", "rejected"))
     if beside and chosen is not None and names_one(columns.given[chosen], list(beside)):
         rejected = None  # a winner and a loser by their names
-    if rejected is not None and (chosen or not (beside or standard(rejected) in _BESIDE_A_GOOD_ONE)):
+    if rejected is not None and (chosen or not beside):
         _put_pair(columns)
         return None
     try:
         if beside:
             _put_compared(columns, beside, verdicts)
-        elif not _put_ranked(columns, verdicts):
+        else:
             _put_listed(columns, verdicts)
     except RowError as error:
         return error
@@ -75,8 +72,10 @@ def _put_pair(columns: Columns) -> None:
     rejected = columns.take("rejected", _is_answer)
     chosen = columns.take("chosen", _is_answer)
     if chosen is None and columns.name_of("messages", conversation) is None:  # a conversation ends with it
-        output = columns.name_of("target", lambda value: isinstance(value, str))
-        chosen = None if output is None or output in REFERENCES else columns.take_column(output, "chosen")
+        # ms-swift has `response` beside `rejected_response`.
+        name = first_column(columns.given, ("response",))
+        if name is not None and isinstance(columns.given[name], str):
+            chosen = columns.take_column(name, "chosen")
     for key, answer in (("chosen", chosen), ("rejected", rejected)):
         if answer is None:
             continue
@@ -182,21 +181,6 @@ def _best(
 
 _FLAGS = ("winner_model_b", "winner_tie")
 """Beside `winner_model_a`, as Chatbot Arena's table has them."""
-
-
-def _put_ranked(columns: Columns, verdicts: Verdicts) -> bool:
-    """The better and the worse answer in one `output`, as LLaMA-Factory had them. Returns whether there are any."""
-    name = columns.name_of("target", lambda value: isinstance(_parsed(value), list))
-    if name is None or name not in verdicts.ranked:
-        return False
-    answers = _parsed(columns.take_column(name, "chosen and rejected"))
-    if len(answers) != 2:
-        raise RowError(
-            WRONG_TYPE,
-            f"'{name}' has {len(answers)} responses, but other rows have two, with the better one first",
-        )
-    columns.values |= {"chosen": answers[0], "rejected": answers[1]}
-    return True
 
 
 def _put_listed(columns: Columns, verdicts: Verdicts) -> None:

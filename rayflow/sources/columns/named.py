@@ -27,6 +27,7 @@ from rayflow.sources.tool_conversations import CALL_COLUMNS
 _ASKED = frozenset(
     name for role in ("prompt", "question", "messages", "asked", "input") for name in KNOWN[role]
 )
+_UNDER_OWN_NAME = ("messages", "system", "tools", "chosen", "rejected")
 _SHOWN_PATHS = 30
 
 
@@ -36,7 +37,7 @@ class NamedRow:
 
     Attributes:
         raw: as the file holds it.
-        values: the named parts of the prompt under their usual names, and the columns whose roles may be guessed.
+        values: the named prompt and pair under their usual names, and the columns whose roles may be guessed.
         roles: of the named columns, by the file's names.
         placed: the names in `values` that are not the file's.
         in_template: the template's columns, if one of them is named like tools or images.
@@ -75,7 +76,7 @@ class NamedColumns:
         self._source = source
         self.paths = {role: path for role, path in source.paths.items() if with_reward or role != "reward"}
         self._in_template = {standard(name) for name in template_fields(source.prompt_template or "")}
-        usual = {"prompt": "question", "messages": "messages", "system": "system", "tools": "tools"}
+        usual = {"prompt": "question"} | {role: role for role in _UNDER_OWN_NAME}
         if "prompt" in self.paths:
             usual["messages"] = "history"
         self._usual = {role: name for role, name in usual.items() if role in self.paths}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from functools import lru_cache
@@ -20,6 +21,11 @@ Steps = tuple[str, ...]
 def steps_of(path: str) -> Steps:
     """The keys and indices of a path. `a[0]` is `a.0`."""
     return tuple(re.sub(r"\[(-?\d+)\]", r".\1", path).split("."))
+
+
+def columns_line(role: str, column: str) -> str:
+    """The YAML that gives a column a role, for a message to propose."""
+    return f"columns: {{{role}: {json.dumps(column, ensure_ascii=False)}}}"
 
 
 def decoded(value: Any) -> Any:

@@ -1,8 +1,8 @@
-"""What people say of answers that stand beside each other: which one is better, by its name, a number or in words.
+"""What people say of answers that stand beside each other: which one is better, by its name or by a number.
 
 | said | of answers that are called | means |
 |---|---|---|
-| `response_b`, `B`, `[[B]]`, `B is better`, `A<<B`, `right` | a and b | the second |
+| `response_b`, `B`, `right` | a and b | the second |
 | the name of a model, where `model_a` and `model_b` have one | a and b | its answer |
 | `2`, in a column that never says 0 | 1 and 2 | the second |
 | `1`, in a column that also says 0 | 1 and 2 | the second, counted from 0 |
@@ -33,18 +33,11 @@ _THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")
 _NEITHER = re.compile(
     r"(a_)?(tie|tied|both|neither|none|equal|equally_good|same|draw|a=+b|1=+2)(_.*)?|.*_(tie|equal)"
 )
-_WHO = (
-    r"(?:(?:the_)?(?:response|answer|completion|output|model|assistant|option|candidate|summary|text|reply|side|"
+_ONE = re.compile(
+    r"(?:(?:response|answer|completion|output|model|assistant|option|candidate|summary|text|reply|side|"
     r"conversation|human_ref|generation|continuation|system|choice)_?)?(\d|[a-f])"
 )
-_HOW = r"(?:(?:is|was|much|slightly|significantly|clearly|marginally|far|a_bit|a_little|a_lot|somewhat)_)*"
-_ONE = (
-    re.compile(_WHO),
-    re.compile(rf"\[\[?{_WHO}\]?\]"),
-    re.compile(rf"{_WHO}_{_HOW}(?:better|preferred|wins|best|chosen)(?:_than_{_WHO})?"),
-)
 """An answer by its number or letter: nothing but known words may stand beside it, as "gpt-4" is no answer 4."""
-_COMPARED = re.compile(r"\[?\[?([a-f]|\d)_?([<>])+_?([a-f]|\d)\]?\]?")
 _SIDES = {"left": 0, "right": 1, "first": 0, "second": 1}
 
 
@@ -126,12 +119,10 @@ class Verdicts:
 
     Attributes:
         numbers: of each such column.
-        ranked: columns with two texts in every row, the better one first.
         classes: columns called `label` that say of some row what is neither good nor bad.
     """
 
     numbers: dict[str, _Numbers] = field(default_factory=dict)
-    ranked: frozenset[str] = frozenset()
     classes: set[str] = field(default_factory=set)
 
     def look(self, rows: Sequence[Mapping[str, Any]]) -> None:
@@ -145,9 +136,6 @@ class Verdicts:
                 if is_number(row[name]):
                     self.numbers.setdefault(name, _Numbers()).add(as_float(number(row[name])), length)
             self.classes.update(name for name in roles["label"] if is_good(row[name]) is None)
-        if rows and all("instruction" in row and "input" in row for row in rows):
-            is_pair = all(len(as_list(row.get("output")) or ()) == 2 for row in rows)
-            self.ranked = frozenset(("output",)) if is_pair else frozenset()
 
     def place(self, value: float, name: str, which: Sequence[str]) -> int:
         """The answer that a number means.
@@ -200,8 +188,8 @@ def names_one(value: Any, which: Sequence[str]) -> bool:
     """Whether a verdict is the name or the number of an answer, whatever the answers say."""
     if not isinstance(value, str) or is_number(value):
         return is_number(value) and as_float(number(value)) in range(len(which) + 1)
-    known = standard(value)
-    return any((found := form.fullmatch(known)) is not None and found[1] in which for form in _ONE)
+    match = _ONE.fullmatch(standard(value))
+    return match is not None and match[1] in which
 
 
 def named(
@@ -238,14 +226,14 @@ def named(
         raise RowError(NO_PREFERENCE, f"'{name}' prefers neither response")
     if known in _SIDES and len(which) == 2:
         return _SIDES[known]
-    found = next((found[1] for form in _ONE if (found := form.fullmatch(known))), None)
-    if compared := _COMPARED.fullmatch(known):
-        found = compared[1] if compared[2] == ">" else compared[3]
-    if found not in which:
+    match = _ONE.fullmatch(known)
+    if match is None or match[1] not in which:
         raise RowError(
-            WRONG_TYPE, f"'{name}' is {value!r:.40}, but the responses are named {' and '.join(which)}"
+            WRONG_TYPE,
+            f"'{name}' is {value!r:.40}, but the responses are named {' and '.join(which)}: write only the name of "
+            "the better response, or 'tie'",
         )
-    return which.index(found)
+    return which.index(match[1])
 
 
 def is_good(value: Any) -> bool | None:

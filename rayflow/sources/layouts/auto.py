@@ -15,6 +15,7 @@ from rayflow.core.registry import FAMILIES, resolve
 from rayflow.core.rows import Example
 from rayflow.sources.base import UNKNOWN_LAYOUT, Layout, RowError
 from rayflow.sources.columns.names import is_empty
+from rayflow.sources.columns.paths import columns_line
 from rayflow.sources.layouts.fields import has, holdings
 
 
@@ -78,7 +79,8 @@ def detect(row: dict[str, Any]) -> Layout:
     longest = max(row, key=lambda name: len(str(row[name])), default="COLUMN")
     raise RowError(
         UNKNOWN_LAYOUT,
-        f"has {', '.join(map(str, row))}, and none of them is known as a prompt. Build the user's message from them: "
+        f"has {', '.join(map(str, row))}, and none of them is known as a prompt. Name the prompt's column next to "
+        f"path, such as {columns_line('prompt', longest)}. Or build the user's message from several columns: "
         f'set prompt_template next to path, such as "Classify: {{{longest}}}"',
     )
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
+import yaml
 
 from rayflow.config import PromptSource
 from rayflow.core.rows import Example
@@ -25,10 +27,6 @@ def preferred(row: object) -> tuple[str, str]:
 
 SAID = {
     "a letter": {**LETTERED, "winner": "B"},
-    "in brackets": {**LETTERED, "verdict": "[[B]]"},
-    "in a sentence": {**LETTERED, "winner": "B is better"},
-    "in a longer one": {**NUMBERED, "preference": "Response 2 is slightly better than Response 1"},
-    "by a sign": {**LETTERED, "verdict": "A<<B"},
     "by its side": {**LETTERED, "winner": "right"},
     "by its model": {
         **{"model_1": "claude-2", "model_2": "claude-1", "answer_1": BLUE, "answer_2": RIPE},
@@ -119,6 +117,8 @@ UNCLEAR = {
     ),
     "another model's name": ([{**NUMBERED, "winner": "gpt-4"}], "the responses are named 1 and 2"),
     "the digit of a model's name": ([{**NUMBERED, "winner": "llama-2"}], "the responses are named 1 and 2"),
+    "a sentence": ([{**LETTERED, "winner": "B is better"}], "write only the name of the better response"),
+    "a judge's mark": ([{**LETTERED, "verdict": "[[A>B]]"}], "write only the name of the better response"),
     "scores in words": ([{**LETTERED, "score_a": "poor", "score_b": "good"}], "'score_a' is 'poor'"),
     "a comma that may part thousands": (
         [{**LETTERED, "score_a": "1,234", "score_b": "2"}],
@@ -159,31 +159,63 @@ def test_choices_of_a_question_are_no_rival_answers(tmp_path: Path, row: dict) -
     assert refused.reason == "choices of a question" and "in the question text" in refused.detail
 
 
-PAIRS = {
-    "LLaMA-Factory's earlier form": {"instruction": ASKED, "input": "", "output": [RIPE, BLUE]},
-    "completion": {"question": ASKED, "completion": RIPE, "rejected": BLUE},
-    "torchtune": {
-        "chosen_conversations": [{"role": "user", "content": ASKED}, {"role": "assistant", "content": RIPE}],
-        "rejected_conversations": [
-            {"role": "user", "content": ASKED},
-            {"role": "assistant", "content": BLUE},
-        ],
-    },
-    "accepted": {"question": ASKED, "accepted": RIPE, "rejected": BLUE},
-    "good and bad": {"question": ASKED, "good": RIPE, "bad": BLUE},
-    "w and l": {"question": ASKED, "response_w": RIPE, "response_l": BLUE},
-    "objects": {
-        "question": ASKED,
-        "chosen": {"text": RIPE, "score": 4},
-        "rejected": {"text": BLUE, "score": 1},
-    },
+USER = {"role": "user", "content": ASKED}
+NAMED_PAIRS = {
+    "other names": ({"question": ASKED, "good": RIPE, "bad": BLUE}, "good", "bad"),
+    "a list": ({"instruction": ASKED, "input": "", "output": [RIPE, BLUE]}, "output.0", "output.1"),
+    "a target's name": ({"question": ASKED, "completion": RIPE, "rejected": BLUE}, "completion", "rejected"),
+    "beside a gold answer": (
+        {"question": ASKED, "answer": "Gold.", "a": RIPE, "rejected": BLUE},
+        "a",
+        "rejected",
+    ),
+    "conversations": (
+        {
+            "chosen_conversations": [USER, {"role": "assistant", "content": RIPE}],
+            "rejected_conversations": [USER, {"role": "assistant", "content": BLUE}],
+        },
+        "chosen_conversations",
+        "rejected_conversations",
+    ),
 }
 
 
-@pytest.mark.parametrize("row", PAIRS.values(), ids=PAIRS)
-def test_pairs_under_other_names(tmp_path: Path, row: dict) -> None:
+@pytest.mark.parametrize(("row", "chosen", "rejected"), NAMED_PAIRS.values(), ids=NAMED_PAIRS)
+def test_a_pair_under_other_names_is_read_only_when_named(
+    tmp_path: Path, row: dict, chosen: str, rejected: str
+) -> None:
+    (unnamed,) = made(tmp_path, row)
+    assert not (isinstance(unnamed, Example) and unnamed.pairs)
+    (pair,) = made(tmp_path, row, columns={"chosen": chosen, "rejected": rejected})
+    assert preferred(pair) == (RIPE, BLUE) and pair.messages == (USER,)
+
+
+def test_named_columns_overrule_the_usual_names(tmp_path: Path) -> None:
+    row = {"question": ASKED, "chosen": BLUE, "rejected": RIPE}
+    (pair,) = made(tmp_path, row, columns={"chosen": "rejected", "rejected": "chosen"})
+    assert preferred(pair) == (RIPE, BLUE) and not pair.columns
+
+
+def test_a_named_pair_may_have_a_template(tmp_path: Path) -> None:
+    row = {"topic": ASKED, "good": RIPE, "bad": BLUE}
+    (pair,) = made(tmp_path, row, prompt_template="{topic}", columns={"chosen": "good", "rejected": "bad"})
+    assert preferred(pair) == (RIPE, BLUE) and pair.messages == (USER,)
+
+
+def test_an_error_proposes_a_columns_line_that_reads_the_file(tmp_path: Path) -> None:
+    row = {"Note: 1": ASKED, "chosen": RIPE, "rejected": BLUE}
+    for each in (row, {"Note: 1": ASKED}):
+        (refused,) = made(tmp_path, each)
+        line = re.search(r"columns: \{.*?\}", refused.detail)
+        assert line is not None, refused.detail
+        (named,) = made(tmp_path, each, **yaml.safe_load(line[0]))
+        assert named.messages == (USER,)
+
+
+def test_the_responses_of_a_pair_may_be_objects(tmp_path: Path) -> None:
+    row = {"question": ASKED, "chosen": {"text": RIPE, "score": 4}, "rejected": {"text": BLUE, "score": 1}}
     (pair,) = made(tmp_path, row)
-    assert preferred(pair) == (RIPE, BLUE) and pair.messages == ({"role": "user", "content": ASKED},)
+    assert preferred(pair) == (RIPE, BLUE) and pair.messages == (USER,)
 
 
 @pytest.mark.parametrize(
