@@ -24,9 +24,9 @@ from rayflow.sources.columns.names import (
     ANSWER_TEXT,
     ANSWERS,
     RANKS,
+    REFERENCES,
     SCORES,
     Columns,
-    first_column,
     numbered,
     standard,
 )
@@ -60,7 +60,7 @@ def put_answers(columns: Columns, verdicts: Verdicts) -> RowError | None:
     try:
         if beside:
             _put_compared(columns, beside, verdicts)
-        else:
+        elif not _put_ranked(columns, verdicts):
             _put_listed(columns, verdicts)
     except RowError as error:
         return error
@@ -72,10 +72,8 @@ def _put_pair(columns: Columns) -> None:
     rejected = columns.take("rejected", _is_answer)
     chosen = columns.take("chosen", _is_answer)
     if chosen is None and columns.name_of("messages", conversation) is None:  # a conversation ends with it
-        # ms-swift has `response` beside `rejected_response`.
-        name = first_column(columns.given, ("response",))
-        if name is not None and isinstance(columns.given[name], str):
-            chosen = columns.take_column(name, "chosen")
+        output = columns.name_of("target", lambda value: isinstance(value, str))
+        chosen = None if output is None or output in REFERENCES else columns.take_column(output, "chosen")
     for key, answer in (("chosen", chosen), ("rejected", rejected)):
         if answer is None:
             continue
@@ -181,6 +179,21 @@ def _best(
 
 _FLAGS = ("winner_model_b", "winner_tie")
 """Beside `winner_model_a`, as Chatbot Arena's table has them."""
+
+
+def _put_ranked(columns: Columns, verdicts: Verdicts) -> bool:
+    """The better and the worse answer in one `output`, as LLaMA-Factory had them. Returns whether there are any."""
+    name = columns.name_of("target", lambda value: isinstance(_parsed(value), list))
+    if name is None or name not in verdicts.ranked:
+        return False
+    answers = _parsed(columns.take_column(name, "chosen and rejected"))
+    if len(answers) != 2:
+        raise RowError(
+            WRONG_TYPE,
+            f"'{name}' has {len(answers)} responses, but other rows have two, with the better one first",
+        )
+    columns.values |= {"chosen": answers[0], "rejected": answers[1]}
+    return True
 
 
 def _put_listed(columns: Columns, verdicts: Verdicts) -> None:

@@ -119,10 +119,12 @@ class Verdicts:
 
     Attributes:
         numbers: of each such column.
+        ranked: columns with two texts in every row, the better one first.
         classes: columns called `label` that say of some row what is neither good nor bad.
     """
 
     numbers: dict[str, _Numbers] = field(default_factory=dict)
+    ranked: frozenset[str] = frozenset()
     classes: set[str] = field(default_factory=set)
 
     def look(self, rows: Sequence[Mapping[str, Any]]) -> None:
@@ -136,6 +138,9 @@ class Verdicts:
                 if is_number(row[name]):
                     self.numbers.setdefault(name, _Numbers()).add(as_float(number(row[name])), length)
             self.classes.update(name for name in roles["label"] if is_good(row[name]) is None)
+        if rows and all("instruction" in row and "input" in row for row in rows):
+            is_pair = all(len(as_list(row.get("output")) or ()) == 2 for row in rows)
+            self.ranked = frozenset(("output",)) if is_pair else frozenset()
 
     def place(self, value: float, name: str, which: Sequence[str]) -> int:
         """The answer that a number means.

@@ -162,12 +162,11 @@ def test_choices_of_a_question_are_no_rival_answers(tmp_path: Path, row: dict) -
 USER = {"role": "user", "content": ASKED}
 NAMED_PAIRS = {
     "other names": ({"question": ASKED, "good": RIPE, "bad": BLUE}, "good", "bad"),
-    "a list": ({"instruction": ASKED, "input": "", "output": [RIPE, BLUE]}, "output.0", "output.1"),
-    "a target's name": ({"question": ASKED, "completion": RIPE, "rejected": BLUE}, "completion", "rejected"),
+    "a list": ({"question": ASKED, "texts": [RIPE, BLUE]}, "texts.0", "texts.1"),
     "beside a gold answer": (
-        {"question": ASKED, "answer": "Gold.", "a": RIPE, "rejected": BLUE},
+        {"question": ASKED, "answer": "Gold.", "a": RIPE, "bad": BLUE},
         "a",
-        "rejected",
+        "bad",
     ),
     "conversations": (
         {
@@ -212,8 +211,19 @@ def test_an_error_proposes_a_columns_line_that_reads_the_file(tmp_path: Path) ->
         assert named.messages == (USER,)
 
 
-def test_the_responses_of_a_pair_may_be_objects(tmp_path: Path) -> None:
-    row = {"question": ASKED, "chosen": {"text": RIPE, "score": 4}, "rejected": {"text": BLUE, "score": 1}}
+PAIRS = {
+    "LLaMA-Factory's earlier form": {"instruction": ASKED, "input": "", "output": [RIPE, BLUE]},
+    "completion": {"question": ASKED, "completion": RIPE, "rejected": BLUE},
+    "objects": {
+        "question": ASKED,
+        "chosen": {"text": RIPE, "score": 4},
+        "rejected": {"text": BLUE, "score": 1},
+    },
+}
+
+
+@pytest.mark.parametrize("row", PAIRS.values(), ids=PAIRS)
+def test_pairs_in_other_forms(tmp_path: Path, row: dict) -> None:
     (pair,) = made(tmp_path, row)
     assert preferred(pair) == (RIPE, BLUE) and pair.messages == (USER,)
 
