@@ -51,7 +51,7 @@ from rayflow.refresh.table.recipe import (
 )
 from rayflow.refresh.table.rescore import rescored_changes
 from rayflow.refresh.table.stored_samples import fill_samples, stored_rows, with_policies
-from rayflow.report.page import FailureCount, failures_of
+from rayflow.report.job import FailureCount, failures_of
 from rayflow.sources.base import OTHER_SPLIT, UNANSWERED
 from rayflow.sources.read import DROPPED
 from rayflow.storage.bucket.path import Bucket

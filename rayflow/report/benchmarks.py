@@ -14,7 +14,8 @@ from rayflow.evaluation.benchmarks import Difference
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import result_name
 from rayflow.pipeline.stages.benchmark import BenchmarkResult, BenchmarkStage
-from rayflow.report.page import Card, data_name, title_of
+from rayflow.report.names import data_name, title_of
+from rayflow.report.page import Card
 from rayflow.rewards.verifiers.base import VerifierOptions
 from rayflow.sources.files.hub import is_on_hub
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -38,20 +38,9 @@ from rayflow.report.benchmarks import (
 )
 from rayflow.report.charts import Figure, Layer, overlaid
 from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
-from rayflow.report.page import (
-    Card,
-    JobReport,
-    data_name,
-    failure_notes,
-    job_facts,
-    model_name,
-    render_template,
-    share_card,
-    summary_of,
-    time_card,
-    title_of,
-    write_page,
-)
+from rayflow.report.job import JobReport, failure_notes, job_facts, job_sections, summary_of, time_card
+from rayflow.report.names import data_name, model_name, title_of
+from rayflow.report.page import Card, Fact, Page, Section, moment, share_card
 from rayflow.report.samples import NUM_SAMPLES, SamplesSection, samples_section
 from rayflow.report.verdict import choice_summary, evaluation_lines
 from rayflow.report.win_rate import (
@@ -141,16 +130,11 @@ class EvaluationReport(JobReport):
     verdict: StoredVerdict | None = None
 
 
-def write_evaluation(data: EvaluationReport, folder: Place) -> Place:
-    """Write `report.html` and `summary.json`, each whole or not at all; returns the page's path."""
-    return write_page(folder, page(data), content(data))
-
-
 def content(data: EvaluationReport) -> dict[str, Any]:
     """The content of `summary.json`.
 
     Returns:
-        What `page.summary_of` adds, and `policy`, `baseline`, `sft`, `prompts`, `sampling`, `reward_titles`, `judge`,
+        What `job.summary_of` adds, and `policy`, `baseline`, `sft`, `prompts`, `sampling`, `reward_titles`, `judge`,
         `policy_cut` and `baseline_cut` (shares of the responses that were cut at max_tokens; null for given ones),
         `policy_thought_tokens` and `baseline_thought_tokens` (means; null for a side that does not think),
         `judge_agreement` (an `Agreement` by each reward's name), `benchmarks` (see `benchmarks_summary`), `collapse`;
@@ -172,17 +156,66 @@ def content(data: EvaluationReport) -> dict[str, Any]:
     )
 
 
-def page(data: EvaluationReport) -> str:
-    """The page as text."""
-    return render_template(
-        "evaluation.html.j2",
-        data=data,
+def page(data: EvaluationReport) -> Page:
+    """The evaluation's page."""
+    facts = [Fact("Policy", data.policy), Fact("Baseline", data.baseline)]
+    if data.prompts:
+        facts += [Fact("Prompts", data.prompts), Fact("Sampling", data.sampling)]
+    facts += [Fact(f"Reward: {name}", title) for name, title in data.rewards.items()]
+    if data.judge:
+        facts.append(Fact("Judge", data.judge))
+    return Page(
+        kind="evaluation",
+        name=data.name,
+        when=moment(data.created),
         lead=lead(data),
+        facts=facts,
         cards=cards(data),
         notes=notes(data),
-        figures=responses(data),
-        kl_figures=divergence(data),
+        sections=job_sections(data, list(sections(data))),
+        summary=content(data),
     )
+
+
+def sections(data: EvaluationReport) -> Iterator[Section]:
+    """The parts of the page, in their order."""
+    lengths, figures = _lengths_phrase(data), responses(data)
+    if data.rewards:
+        yield Section("evaluation/rewards", "Win rates", {"lengths": lengths, "figures": figures})
+    if data.criteria:
+        yield Section("run/criteria", "Criteria", {"criteria": data.criteria})
+    if data.judge:
+        yield Section(
+            "evaluation/judge",
+            "Side by side",
+            {"lengths": lengths, "figures": [] if data.rewards else figures},
+        )
+    if data.benchmarks:
+        sides = {"baseline": data.benchmark_baseline, "policy": data.policy}
+        yield Section("run/benchmarks", "Benchmarks", {"benchmarks": data.benchmarks, **sides})
+    if data.prompts:
+        yield Section("evaluation/diversity", "Diversity")
+        title = "KL divergence from the SFT policy"
+        yield Section("evaluation/divergence", title, {"figures": divergence(data)}, link="KL divergence")
+    if data.samples:
+        values = {"drawn": data.samples, "noun": "prompt", "baseline": data.baseline, "policy": data.policy}
+        yield Section("run/samples", "Responses side by side", values, link="Responses")
+
+
+def _lengths_phrase(data: EvaluationReport) -> str:
+    """The mean lengths of both sides, for a caption; "" until they are known."""
+    if data.lengths is None:
+        return ""
+    baseline, policy = (
+        words.fixed(float(side.mean()), 1) for side in (data.lengths.baseline, data.lengths.policy)
+    )
+    phrase = (
+        f"responses of {baseline} tokens ({data.baseline}) and {policy} tokens ({data.policy}) on average"
+    )
+    if data.policy_cut is None or data.baseline_cut is None:
+        return phrase
+    fractions = f"{words.percent(data.baseline_cut)} and {words.percent(data.policy_cut)}"
+    return f"{phrase}, of which {fractions} were truncated at max_tokens"
 
 
 def lead(data: EvaluationReport) -> str:
@@ -272,7 +305,7 @@ def report(plan: Plan) -> tuple[Place, str]:
     """
     data = collect(plan)
     parts = (lead(data), benchmarks_text(data.benchmarks))
-    return write_evaluation(data, plan.config.root), "\n\n".join(filter(None, parts))
+    return page(data).write(plan.config.root), "\n\n".join(filter(None, parts))
 
 
 def collect(plan: Plan) -> EvaluationReport:

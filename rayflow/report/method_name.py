@@ -5,6 +5,7 @@ from __future__ import annotations
 from rayflow.config import RunConfig
 from rayflow.core.options import KindOptions, build
 from rayflow.losses.base import needs
+from rayflow.report.page import Fact
 
 _LOSSES = {
     "apo_zero": "APO-zero",
@@ -49,3 +50,8 @@ def _loss_name(loss: KindOptions) -> str:
     if loss.kind == "weighted_sum":
         return " + ".join(_loss_name(part.loss) for part in dict(loss)["parts"])
     return _LOSSES.get(loss.kind, loss.kind.rpartition(":")[2])
+
+
+def method_fact(name: str, method: str) -> Fact:
+    """For a page's header. `method` is the summary's: selection x pairing x loss."""
+    return Fact("Method", name, [step for step in method.split(" x ") if step != "none"])

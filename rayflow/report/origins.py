@@ -13,7 +13,7 @@ from rayflow.core import formatting as words
 from rayflow.core.rows import Accepted, Endings, Origins, PreferencePairs, Scores, SourceNotes
 from rayflow.core.schema import view
 from rayflow.endpoints.ledger import read_ledger
-from rayflow.endpoints.usage import Usage, money
+from rayflow.endpoints.usage import Usage
 from rayflow.engines.base import is_endpoint
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
@@ -84,16 +84,6 @@ class OriginsSection:
 
     sources: tuple[SourceSummary, ...]
     pairs: Counter[tuple[str, str]] | None
-
-    @staticmethod
-    def money(amount: float | None) -> str:
-        """An amount as the page shows it."""
-        return words.NONE if amount is None else money(amount)
-
-    @property
-    def is_paid(self) -> bool:
-        """Whether an endpoint is among them."""
-        return any(source.usage is not None for source in self.sources)
 
 
 def given_notes(plan: Plan) -> list[str]:

@@ -16,20 +16,18 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.reward_model import judged_pairs
 from rayflow.report import plane
 from rayflow.report.charts import Figure, Frame, Layer, overlaid, percents
-from rayflow.report.model_card import write_model_card
-from rayflow.report.page import (
-    Card,
+from rayflow.report.job import (
     JobReport,
     committed,
     failure_notes,
     job_facts,
-    model_name,
-    render_template,
-    share_card,
+    job_sections,
     summary_of,
     time_card,
-    write_page,
 )
+from rayflow.report.model_card import write_model_card
+from rayflow.report.names import model_name
+from rayflow.report.page import Card, Fact, Page, Section, moment, share_card
 from rayflow.report.plane import Mark
 from rayflow.report.training import (
     OPTIMIZER_CURVES,
@@ -98,16 +96,11 @@ class RewardReport(JobReport):
     pairs: JudgedPairs | None = None
 
 
-def write_reward_report(data: RewardReport, folder: Place) -> Place:
-    """Write `report.html` and `summary.json`, each whole or not at all; returns the page's path."""
-    return write_page(folder, page(data), content(data))
-
-
 def content(data: RewardReport) -> dict[str, Any]:
     """The content of `summary.json`.
 
     Returns:
-        What `page.summary_of` adds, and `kind`, `model`, `trained`, `num_rows`, `num_pairs`; `evaluation`, the fields
+        What `job.summary_of` adds, and `kind`, `model`, `trained`, `num_rows`, `num_pairs`; `evaluation`, the fields
         of `rayflow.evaluation.reward_quality.RewardQuality`, with `bins` as the reliability diagram's data;
         `training` as in a run's summary.
     """
@@ -118,17 +111,29 @@ def content(data: RewardReport) -> dict[str, Any]:
     return summary_of(data, notes(data), own)
 
 
-def page(data: RewardReport) -> str:
-    """The page as text."""
-    shown = data.quality is not None and data.pairs is not None
-    return render_template(
-        "reward.html.j2",
-        data=data,
+def page(data: RewardReport) -> Page:
+    """The reward model's page."""
+    facts = [Fact("Kind", data.kind), Fact("Started from", data.model)]
+    if data.num_pairs:
+        facts.append(Fact("Trained on", words.count(data.num_pairs, "pair")))
+    if data.trained:
+        facts.append(Fact("To use it", "", [f"reward: {{kind: {data.kind}, model: {data.trained}}}"]))
+    held_out = quality(data.quality, data.pairs) if data.quality and data.pairs else []
+    curves = training_figures(data.training, CURVES) if data.training else []
+    sections = [
+        Section("reward/evaluation", "Held-out pairs", {"figures": held_out}),
+        Section("run/training", "Training", {"figures": curves}),
+    ]
+    return Page(
+        kind="reward model",
+        name=data.name,
+        when=moment(data.created),
         lead=lead(data),
+        facts=facts,
         cards=cards(data),
         notes=notes(data),
-        quality_figures=quality(data.quality, data.pairs) if shown else [],
-        training_figures=training_figures(data.training, CURVES) if data.training else [],
+        sections=job_sections(data, sections),
+        summary=content(data),
     )
 
 
@@ -203,7 +208,7 @@ def report(plan: Plan) -> tuple[Place, str]:
     """
     data = collect(plan)
     write_model_card(plan, f"{data.kind} of preferences", lead(data), notes(data))
-    return write_reward_report(data, plan.config.root), lead(data)
+    return page(data).write(plan.config.root), lead(data)
 
 
 def collect(plan: Plan) -> RewardReport:

@@ -20,7 +20,17 @@ from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.verdict.record import StoredVerdict, read_verdict
 from rayflow.report import plane
 from rayflow.report.charts import Figure, Frame
-from rayflow.report.page import SCHEMA_VERSION, SUMMARY, Card, render_template, strict, write_page
+from rayflow.report.method_name import method_fact
+from rayflow.report.page import (
+    SCHEMA_VERSION,
+    SUMMARY,
+    Card,
+    Fact,
+    Page,
+    Section,
+    moment,
+    strict,
+)
 from rayflow.report.verdict import missed_loss_sentence
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json
@@ -70,29 +80,6 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
         _summary(root, SECONDS).get("seconds", 0.0), sum(r.seconds for r in history.results.values())
     )
     lead, notes = _lead(history, result, verdict, is_running), list(_notes(history))
-    page = render_template(
-        "rounds.html.j2",
-        title=root.name,
-        when=datetime.now(UTC).strftime("%-d %B %Y, %H:%M %Z"),
-        directory=str(root),
-        history=history,
-        is_running=is_running,
-        summaries=summaries,
-        result=result,
-        shown=shown,
-        cause=(chosen.get("choice") or {}).get("cause"),
-        missed_loss=missed_loss_sentence(verdict) if verdict else "",
-        verdict=verdict,
-        model=_model(root, result),
-        lead=lead,
-        notes=notes,
-        cards=_cards(history, shown, verdict, seconds),
-        part=_part(history),
-        figures=_figures(history, result),
-        followed=_followed(root, history, result),
-        outcome=outcome_of,
-        rate_text=rate_text,
-    )
     rounds = [
         {
             "round": each.number,
@@ -118,7 +105,53 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
     summary |= {"running": True} if is_running else {}
     if gpu_hours := sum(each.gpu_hours for each in history.results.values()):
         summary["gpu_hours"] = gpu_hours
-    return write_page(root, page, strict(summary)), lead
+    state = {
+        "directory": str(root),
+        "is_running": is_running,
+        "result": result,
+        "shown": shown,
+        "model": _model(root, result),
+        "verdict": verdict,
+        "cause": (chosen.get("choice") or {}).get("cause"),
+        "missed_loss": missed_loss_sentence(verdict) if verdict else "",
+    }
+    table = state | {
+        "history": history,
+        "part": _part(history),
+        "outcome": outcome_of,
+        "rate_text": rate_text,
+    }
+    sections = [
+        Section("rounds/state", values=state, place="above cards"),
+        Section("rounds/progress", "Progress", {"figures": _figures(history, result)}),
+        Section("rounds/rounds", "Rounds", table),
+    ]
+    if followed := _followed(root, history, result):
+        values = {"followed": followed, "part": _part(history)}
+        sections.append(Section("rounds/responses", "Responses as they change", values, link="Responses"))
+    page = Page(
+        kind="rounds",
+        name=root.name,
+        when=moment(datetime.now(UTC)),
+        lead=lead,
+        facts=_facts(summaries.get(1)),
+        cards=_cards(history, shown, verdict, seconds),
+        notes=notes,
+        sections=sections,
+        summary=strict(summary),
+        reloads=is_running,
+    )
+    return page.write(root), lead
+
+
+def _facts(first_summary: dict[str, Any] | None) -> list[Fact]:
+    if not first_summary:
+        return []
+    return [
+        method_fact(first_summary.get("method_name", ""), first_summary["method"]),
+        Fact("Model", first_summary["model"]),
+        Fact("Reward", first_summary["reward"]),
+    ]
 
 
 def round_line(root: Place, history: History, number: int) -> str:

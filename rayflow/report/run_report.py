@@ -1,19 +1,21 @@
 """The report of a run: `report.html`, one self-contained page, and `summary.json`, its numbers for machines.
 
 Whatever is committed is shown. A part of the run that is not there yet is None (a section) or empty (a
-tuple): the report then says that it is missing, and shows the rest. Each section has a file of its own:
-`selection`, `training`, `win_rate`, `gains`, `samples`, `benchmarks`, `origins`.
+tuple): the report then says that it is missing, and shows the rest. `sections` lists the page's parts in
+their order, and `page.py` explains how to add a line.
 """
 
 from __future__ import annotations
 
 import math
 import re
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
 from rayflow.core import formatting as words
 from rayflow.core.verdict_rules import Outcome
+from rayflow.endpoints.usage import money
 from rayflow.evaluation.collapse import Collapse, collapse
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plan import Plan
@@ -43,8 +45,18 @@ from rayflow.report.gains import (
     gains_section,
     gains_summary,
 )
-from rayflow.report.method_name import method_name
+from rayflow.report.job import (
+    JobReport,
+    committed,
+    failure_notes,
+    job_facts,
+    job_sections,
+    summary_of,
+    time_card,
+)
+from rayflow.report.method_name import method_fact, method_name
 from rayflow.report.model_card import serve_command, trained_model, write_model_card
+from rayflow.report.names import model_name, title_of
 from rayflow.report.origins import (
     OriginsSection,
     given_notes,
@@ -53,19 +65,7 @@ from rayflow.report.origins import (
     origins_summary,
 )
 from rayflow.report.overlap import overlaps
-from rayflow.report.page import (
-    Card,
-    JobReport,
-    committed,
-    failure_notes,
-    job_facts,
-    model_name,
-    render_template,
-    summary_of,
-    time_card,
-    title_of,
-    write_page,
-)
+from rayflow.report.page import Card, Fact, Page, Section, moment
 from rayflow.report.rounds import outcome_of
 from rayflow.report.samples import NUM_SAMPLES, Sample, SamplesSection, samples_section
 from rayflow.report.selection import (
@@ -115,15 +115,6 @@ _COMPARED = (
     "A pairwise reward compared the responses themselves: the win rate is its mean probability that the trained "
     "model's response is better, and rewards are log-odds, with the baseline's mean at zero.",
 )
-
-FIGURES = {
-    "verdict": candidate_figures,
-    "evaluation": evaluation_figures,
-    "selection": selection_figures,
-    "pairing": pairing_figures,
-    "training": training_figures,
-}
-"""What draws the charts of each section."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -323,27 +314,82 @@ def write_report(data: ReportData, folder: Place | str) -> Place:
     Returns:
         The page's path.
     """
-    return write_page(as_place(folder), render(data), summary(data))
+    return page(data).write(as_place(folder))
 
 
-def render(data: ReportData) -> str:
-    """The page as text."""
+def page(data: ReportData) -> Page:
+    """The run's page."""
     result, *findings = lead(data).split("\n")
     if data.is_outdone:  # its verdict compares it with the starting model alone
         result, findings = "", [f"Against the starting model alone: {result}", *findings]
-    return render_template(
-        "run.html.j2",
-        data=data,
-        steps=[part.strip() for part in data.method.split(" x ")],
+    return Page(
+        kind="report",
+        name=data.name,
+        when=moment(data.created),
         lead=f"{data.judgement} {result}".strip(),
-        findings=findings,
+        facts=[
+            method_fact(data.method_name, data.method),
+            Fact("Continues" if data.judgement else "Model", data.model),
+            Fact("Reward", data.reward),
+        ],
         cards=cards(data),
         notes=notes(data),
-        judge=_judge(data.reward),
-        figures={
-            name: figures(getattr(data, name)) if getattr(data, name) else []
-            for name, figures in FIGURES.items()
-        },
+        sections=job_sections(data, list(sections(data, findings))),
+        summary=summary(data),
+    )
+
+
+def sections(data: ReportData, findings: Sequence[str]) -> Iterator[Section]:
+    """The parts of the page, in their order. `findings` are the lines of the lead after its first."""
+    verdict, evaluation = data.verdict, data.evaluation
+    is_evaluated = "evaluation" not in data.not_part_of_run
+    baseline = evaluation.baseline_label if evaluation else "starting model"
+    prompts_are = evaluation.prompts_are if evaluation else "held-out"
+
+    if not (data.progress and data.progress.running):
+        yield Section("run/state", values={"run": data}, place="above cards")
+    if findings:
+        is_open = data.is_outdone or not (verdict and verdict.better)
+        yield Section("run/findings", values={"findings": findings, "is_open": is_open}, place="above notes")
+    if data.answers:
+        yield Section("run/answers", "Answers", {"answers": data.answers})
+    if verdict and verdict.candidates:
+        yield Section(
+            "run/candidates", "Models compared", {"verdict": verdict, "figures": candidate_figures(verdict)}
+        )
+    values: dict[str, Any]
+    if is_evaluated:
+        values = {
+            "baseline": baseline,
+            "judge": _judge(data.reward),
+            "is_held_out": prompts_are == "held-out",
+            "figures": evaluation_figures(evaluation) if evaluation else [],
+        }
+        yield Section("run/evaluation", f"Result on {prompts_are} prompts", values, link="Result")
+    if data.criteria:
+        yield Section("run/criteria", "Criteria", {"criteria": data.criteria})
+    if data.gains:
+        yield Section("run/gains", "Gains and reasons", {"reason_rows": data.gains.reason_rows})
+    if data.benchmarks:
+        values = {"benchmarks": data.benchmarks, "baseline": data.baseline_label, "policy": "trained model"}
+        yield Section("run/benchmarks", "Benchmarks", values)
+    if is_evaluated:
+        values = {
+            "drawn": data.samples,
+            "noun": f"{prompts_are} prompt",
+            "baseline": baseline,
+            "policy": "trained model",
+        }
+        yield Section("run/samples", "Responses side by side", values, link="Responses")
+    if data.origins:
+        yield Section("run/origins", "Sources of the responses", {"money": money}, link="Sources")
+    if "selection" not in data.not_part_of_run:
+        title = "Selection" if "pairing" in data.not_part_of_run else "Selection and pairs"
+        figures = selection_figures(data.selection) if data.selection else []
+        figures += pairing_figures(data.pairing) if data.pairing else []
+        yield Section("run/selection", title, {"run": data, "figures": figures})
+    yield Section(
+        "run/training", "Training", {"figures": training_figures(data.training) if data.training else []}
     )
 
 
@@ -465,7 +511,7 @@ def summary(data: ReportData) -> dict[str, Any]:
     """The content of `summary.json`.
 
     Returns:
-        What `page.summary_of` adds, and `method`, `method_name`, `model`, `reward`;
+        What `job.summary_of` adds, and `method`, `method_name`, `model`, `reward`;
         `choice`, `second_opinions`, `drift`: see `verdict.verdict_summary`;
         `missing`: names of the sections below that are null because their stage has not run; a run without
             held-out prompts and benchmarks always lists `evaluation` and `samples`;

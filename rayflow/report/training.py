@@ -12,7 +12,7 @@ from rayflow.core import formatting as words
 from rayflow.core.options import KindOptions
 from rayflow.pipeline.plan import Plan
 from rayflow.report.charts import Curve, Figure, curves
-from rayflow.report.page import title_of
+from rayflow.report.names import title_of
 from rayflow.training.metrics import kept_step, logged_steps
 
 CurveSpec = tuple[str, tuple[tuple[str, str, str], ...], dict[str, Any], str]

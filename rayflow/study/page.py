@@ -10,7 +10,7 @@ import json
 import math
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from itertools import groupby
@@ -24,7 +24,15 @@ from rayflow.config.study import StudyConfig, TableOptions
 from rayflow.core import formatting as words
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plans.reward import build_reward_plan
-from rayflow.report.page import Card, render_template, replace_file, share_card, strict
+from rayflow.report.page import (
+    Card,
+    Fact,
+    Page,
+    Section,
+    replace_file,
+    share_card,
+    strict,
+)
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place
 from rayflow.study.configs import Study
@@ -97,32 +105,47 @@ def write(found: StudyResults, folder: Place) -> tuple[Place, str]:
     folder.mkdir(parents=True, exist_ok=True)
     replace_file(folder / TABLES, markdown(found.tables))
     replace_file(folder / NUMBERS, as_json(found))
-    replace_file(folder / PAGE, page(found))
+    replace_file(folder / PAGE, page(found).html())
     return folder / PAGE, lead(found)
 
 
-def page(found: StudyResults) -> str:
-    """The page as text."""
-    return render_template(
-        "study.html.j2",
-        study=found.config.name,
+def page(found: StudyResults) -> Page:
+    """The study's page. Its summary is empty, because `as_json` writes `study.json` in a layout of its own."""
+    return Page(
+        kind="study",
+        name=found.config.name,
         lead=lead(found),
         facts=_facts(found),
         cards=_cards(found),
         notes=notes(found),
-        tables=found.tables,
-        figures=[plane(found.config, found.rows, reward) for reward in rewards_of(found.rows)]
-        if found.rows
-        else [],
-        gains=gains(found.config, found.rows, found.pairs),
-        opinions=found.config.notes,
-        terms=terms(row.title for row in found.config.all_rows.values()),
-        sweeps=[sweep(found.config, key, found.rows) for key in found.config.sweeps],
-        comparisons=[
-            (heading, compared, [_compared(found, heading, each) for each in compared.by_certainty])
-            for heading, compared in found.comparisons.items()
-        ],
+        sections=list(_sections(found)),
+        summary={},
+        summary_file=NUMBERS,
     )
+
+
+def _sections(found: StudyResults) -> Iterator[Section]:
+    config, rows = found.config, found.rows
+    if config.notes:
+        yield Section("study/opinions", "Interpretation", {"opinions": config.notes}, place="above notes")
+    figures = [plane(config, rows, reward) for reward in rewards_of(rows)] if rows else []
+    explained = terms(row.title for row in config.all_rows.values())
+    yield Section("study/plane", "Reward and divergence", {"terms": explained, "figures": figures})
+    if figure := gains(config, rows, found.pairs):
+        yield Section("study/gains", "When it helps", {"gains": figure})
+    if tables := found.tables:
+        yield Section("study/tables", "Tables", {"tables": tables})
+    if config.sweeps:
+        yield Section(
+            "study/sweeps", "Sweeps", {"sweeps": [sweep(config, key, rows) for key in config.sweeps]}
+        )
+    comparisons = [
+        (heading, compared, [_compared(found, heading, each) for each in compared.by_certainty])
+        for heading, compared in found.comparisons.items()
+    ]
+    if comparisons:
+        title = "The paper's order of the methods"
+        yield Section("study/paper", title, {"comparisons": comparisons}, link="The paper's order")
 
 
 def lead(found: StudyResults) -> str:
@@ -144,14 +167,14 @@ def lead(found: StudyResults) -> str:
     )
 
 
-def _facts(found: StudyResults) -> list[tuple[str, str]]:
+def _facts(found: StudyResults) -> list[Fact]:
     config, first = found.config, next(iter(found.rows.values()), None)
     measured = {result.seed for result in found.results}
     seeds = ", ".join(str(seed) for seed in config.seeds if seed in measured) or "none yet"
     more = f" of {', '.join(map(str, config.seeds))}" if len(measured) < len(config.seeds) else ""
-    facts = [("SFT policy", Path(config.model).name), ("Seeds", seeds + more)]
+    facts = [Fact("SFT policy", Path(config.model).name), Fact("Seeds", seeds + more)]
     if first is not None:
-        facts.append(("Held-out prompts", str(len(first.shares["gold"]))))
+        facts.append(Fact("Held-out prompts", str(len(first.shares["gold"]))))
     return facts
 
 

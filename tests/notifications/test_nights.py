@@ -20,7 +20,7 @@ from rayflow.refresh.history import BenchmarkChange, Entry, ModelResult, TableRe
 from rayflow.refresh.missed_days import days_to_run
 from rayflow.refresh.report import metrics
 from rayflow.refresh.report.nights import Nights
-from rayflow.refresh.report.page import page
+from rayflow.refresh.report.page import table_page
 from rayflow.schedule.times import Times
 from tests.notifications.conftest import Cli, Receiver
 from tests.refresh.conftest import DAYS, Nightly
@@ -137,7 +137,7 @@ def trained_nights() -> list[Entry]:
 def test_models_and_benchmarks_are_drawn_told_and_measured(tmp_path: Path) -> None:
     entries, folder = trained_nights(), RefreshFolder(tmp_path)
     folder.create("t")
-    text = page(None, Nights("t", tmp_path, tuple(entries), None))
+    text = table_page(Nights("t", tmp_path, tuple(entries), None), None).html()
     drawings = [ElementTree.fromstring(each) for each in re.findall(r"<svg.*?</svg>", text, re.DOTALL)]
     assert len(drawings) == 5 and text.count(f"<title>{DAYS[2]}: killed</title>") == 5
     assert "Why model 3 was held back" in text and "<script" not in text

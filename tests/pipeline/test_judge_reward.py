@@ -227,7 +227,7 @@ def test_the_report_shows_each_criterion_before_and_after(tmp_path, tiny_model):
     assert (section.tags[0].before, section.tags[0].after) == (0, 0.75)
     assert (section.num_missing, section.num_incomparable) == (1, 1)
     assert data.measures.rewards["graded"].win_rate.num_prompts == 3
-    page = evaluation_report.page(data)
+    page = evaluation_report.page(data).html()
     assert "&lt;i&gt;axis" in page and "The win rate excludes 1 prompt" in page
 
 

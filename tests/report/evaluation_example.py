@@ -13,8 +13,8 @@ from rayflow.evaluation.divergence import PolicyLogprobs, divergence
 from rayflow.evaluation.measures import Measures, diversity_measure, reward_measure
 from rayflow.evaluation.side_by_side import side_by_side
 from rayflow.evaluation.win_rate import verdicts, win_rate
-from rayflow.report.evaluation_report import EvaluationReport, Sides, write_evaluation
-from rayflow.report.page import FailureCount, StageTiming
+from rayflow.report.evaluation_report import EvaluationReport, Sides, page
+from rayflow.report.job import FailureCount, StageTiming
 from rayflow.report.samples import Sample, SamplesSection
 
 SETTINGS = {"seed": 0, "num_resamples": 500, "confidence": 0.95}
@@ -129,4 +129,4 @@ def finished(num_prompts: int = 200) -> EvaluationReport:
 
 
 if __name__ == "__main__":
-    print(write_evaluation(finished(), Path(sys.argv[1])))
+    print(page(finished()).write(Path(sys.argv[1])))

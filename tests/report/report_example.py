@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 
 import numpy as np
 
-from rayflow.report.page import FailureCount, StageTiming
-from rayflow.report.run_report import ReportData
+from rayflow.report.job import FailureCount, StageTiming
+from rayflow.report.run_report import ReportData, page
 from rayflow.report.samples import Sample, SamplesSection
 from rayflow.report.selection import PairingSection, SelectionSection
 from rayflow.report.training import TrainingSection
@@ -131,6 +131,10 @@ def finished(seed: int = 0) -> ReportData:
         config_yaml="model: SmolLM2-135M-Instruct\nsample:\n  num_candidates: 64\n",
         versions={"rayflow": "0.1.0", "python": "3.12.8", "torch": "2.13.0", "vllm": "0.32.0"},
     )
+
+
+def render(data: ReportData) -> str:
+    return page(data).html()
 
 
 if __name__ == "__main__":

@@ -10,8 +10,8 @@ import numpy as np
 
 from rayflow.core.stats import sigmoid
 from rayflow.evaluation.reward_quality import JudgedPairs, reward_quality
-from rayflow.report.page import FailureCount, StageTiming
-from rayflow.report.reward_report import RewardReport, write_reward_report
+from rayflow.report.job import FailureCount, StageTiming
+from rayflow.report.reward_report import RewardReport, page
 from rayflow.report.training import TrainingSection
 from tests.report.report_example import history
 
@@ -74,4 +74,4 @@ def finished(kind: str = "classifier", num_pairs: int = 900) -> RewardReport:
 
 if __name__ == "__main__":
     for each in ("classifier", "ranker"):
-        print(write_reward_report(finished(each), Path(sys.argv[1]) / each))
+        print(page(finished(each)).write(Path(sys.argv[1]) / each))

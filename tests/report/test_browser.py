@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rayflow.refresh.report.page import write_refresh_report
+from rayflow.refresh.report.page import page as refresh_page
 from rayflow.report.run_report import write_report
 from rayflow.study.page import write as write_study
 from rayflow.tools.diagnose.page import write_diagnosis
@@ -77,7 +77,7 @@ def test_a_diagnosis_renders(browser, tmp_path):
 
 
 def test_a_refresh_renders(browser, tmp_path):
-    page = write_refresh_report(refresh.example(), tmp_path / "refresh")
+    page = refresh_page(refresh.example()).write(tmp_path / "refresh")
     shot = tmp_path / "page.png"
     document = browser(f"--screenshot={shot}", "--dump-dom", page.as_uri())
     if not document:

@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from rayflow.report.evaluation_report import cards, content, lead, notes, page, write_evaluation
+from rayflow.report.evaluation_report import cards, content, lead, notes, page
 from tests.report import evaluation_example as example
 
 
@@ -19,7 +19,7 @@ def data():
 
 
 def test_a_finished_evaluation_shows_every_section(data):
-    text = page(data)
+    text = page(data).html()
     assert text.count("<figure>") == 4 and "Not available yet" not in text and "<script" not in text
     for drawing in re.findall(r"<svg.*?</svg>", text, re.S):
         assert ElementTree.fromstring(drawing).get("aria-label")
@@ -43,7 +43,7 @@ def test_a_policy_that_wins_by_length_too_wins_less_at_equal_length(data):
 
 
 def test_the_summary_holds_the_numbers_and_nothing_that_json_cannot(data, tmp_path):
-    write_evaluation(data, tmp_path)
+    page(data).write(tmp_path)
     stored = json.loads((tmp_path / "summary.json").read_text())
     assert stored == json.loads(json.dumps(content(data)))
     assert stored["kl"]["nats"] == data.measures.kl.nats and stored["reward_titles"]["gold"] == "rule"
@@ -68,7 +68,7 @@ def test_what_a_reader_must_know_follows_from_the_numbers(data):
 
 def test_a_policy_that_no_longer_stops_is_told(data):
     cut = replace(data, policy_cut=0.9, baseline_cut=0.5)
-    assert "50.0% and 90.0% were truncated at max_tokens" in page(cut)
+    assert "50.0% and 90.0% were truncated at max_tokens" in page(cut).html()
     (note,) = (note for note in notes(cut) if "emits EOS less often" in note)
     assert note.endswith("of the reward that training selects by, so that it prefers responses that end.")
     assert note.startswith("90.0% of quickstart's") and "50.0% of the SFT policy's" in note
@@ -81,14 +81,14 @@ def test_an_evaluation_by_a_judge_alone_leads_with_the_judge(data):
     alone = replace(data, rewards={}, values={}, lengths=None, samples=None)
     alone = replace(alone, measures=replace(data.measures, rewards={}))
     assert "by the judge, ties count half" in lead(alone) and cards(alone)[0].title == "Judge's win rate"
-    assert "Win rates" not in page(alone)
+    assert "Win rates" not in page(alone).html()
 
 
 def test_an_unfinished_evaluation_says_what_is_missing(data):
     begun = replace(
         data, measures=None, values={}, lengths=None, log_ratios=None, samples=None, failures=(), timings=()
     )
-    text = page(begun)
+    text = page(begun).html()
     assert text.count("Not available yet") == 5 and "not been compared" in lead(begun)
     assert [card.value for card in cards(begun)[:3]] == [None] * 3
     assert content(begun)["rewards"] is None and notes(begun) == []

@@ -12,7 +12,7 @@ from rayflow.engines.vllm import VllmEngine
 from rayflow.models.resolve import damaged_files, model_digest
 from rayflow.report import model_card
 from rayflow.report.model_card import FILE
-from rayflow.report.page import data_name
+from rayflow.report.names import data_name
 from rayflow.report.run_report import report
 from rayflow.storage.files import read_json, write_json
 from tests.test_whole import finished_run, prompt_file, small_settings  # noqa: F401

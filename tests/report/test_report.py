@@ -15,13 +15,14 @@ import pytest
 from rayflow.pipeline.checks.capacity import Need
 from rayflow.pipeline.estimates import read_estimates, store_estimates
 from rayflow.report.charts import Histogram
-from rayflow.report.page import FailureCount, StageTiming
-from rayflow.report.run_report import ReportData, lead, notes, render, summary, write_report
+from rayflow.report.job import FailureCount, StageTiming
+from rayflow.report.run_report import ReportData, lead, notes, summary, write_report
 from rayflow.report.samples import Sample, SamplesSection, draw
 from rayflow.report.training import TrainingSection
 from rayflow.report.win_rate import EvaluationSection
 from rayflow.runtime.gpu_specs import GIB, KNOWN
 from tests.report import report_example as example
+from tests.report.report_example import render
 
 
 def bare() -> ReportData:

@@ -9,15 +9,15 @@ from xml.etree import ElementTree
 
 import pytest
 
-from rayflow.report.page import FailureCount
-from rayflow.report.reward_report import cards, content, lead, notes, page, write_reward_report
+from rayflow.report.job import FailureCount
+from rayflow.report.reward_report import cards, content, lead, notes, page
 from tests.report import reward_example as example
 
 
 @pytest.mark.parametrize(("kind", "drawings"), [("classifier", 4 + 5), ("ranker", 3 + 3)])
 def test_a_finished_training_shows_every_section(kind, drawings):
     data = example.finished(kind)
-    text = page(data)
+    text = page(data).html()
     assert text.count("<figure>") == drawings and "Not available yet" not in text
     for drawing in re.findall(r"<svg.*?</svg>", text, re.S):
         assert ElementTree.fromstring(drawing).get("aria-label")
@@ -32,14 +32,14 @@ def test_a_finished_training_shows_every_section(kind, drawings):
 
 def test_the_reliability_diagram_has_a_point_for_every_bin_that_holds_pairs():
     data = example.finished("ranker", num_pairs=12)
-    drawing = re.search(r'<svg[^>]*aria-label="Reliability.*?</svg>', page(data), re.S).group()
+    drawing = re.search(r'<svg[^>]*aria-label="Reliability.*?</svg>', page(data).html(), re.S).group()
     filled = [each for each in data.quality.bins if each.count]
     assert drawing.count("<circle") == drawing.count('class="line raw after"') == len(filled) < 10
 
 
 def test_the_summary_holds_the_numbers_and_nothing_that_json_cannot(tmp_path):
     data = example.finished("ranker")
-    write_reward_report(data, tmp_path)
+    page(data).write(tmp_path)
     stored = json.loads((tmp_path / "summary.json").read_text())
     assert stored == json.loads(json.dumps(content(data)))
     found = stored["evaluation"]
@@ -68,13 +68,13 @@ def test_markup_in_names_and_failures_stays_text():
     bad = "<script>alert(1)</script>"
     failure = FailureCount(stage=bad, reason=bad, count=1, example=bad)
     hostile = {"name": bad, "model": bad, "trained": bad, "config_yaml": bad, "versions": {bad: bad}}
-    text = page(replace(example.finished(), failures=(failure,), **hostile))
+    text = page(replace(example.finished(), failures=(failure,), **hostile)).html()
     assert "<script" not in text and text.count("&lt;script&gt;") >= 6
 
 
 def test_an_unfinished_training_says_what_is_missing():
     data = replace(example.finished(), quality=None, pairs=None, training=None, trained=None)
-    text = page(data)
+    text = page(data).html()
     assert text.count("Not available yet") == 2 and "not been measured" in lead(data)
     assert [card.value for card in cards(data)[:3]] == [None] * 3
     assert content(data)["evaluation"] is None

@@ -6,9 +6,10 @@ from dataclasses import replace
 import pytest
 
 from rayflow.core import formatting as words
-from rayflow.report.page import StageTiming
-from rayflow.report.run_report import notes, render, summary, typical_sample
+from rayflow.report.job import StageTiming
+from rayflow.report.run_report import notes, summary, typical_sample
 from tests.report import report_example as example
+from tests.report.report_example import render
 from tests.report.test_report import bare, evaluated
 
 

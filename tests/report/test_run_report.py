@@ -20,7 +20,8 @@ from rayflow.pipeline.method import Method
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.rounds.configs import round_config
 from rayflow.pipeline.stages.base import StageContext
-from rayflow.report.page import model_name, timing_of, title_of
+from rayflow.report.job import timing_of
+from rayflow.report.names import model_name, title_of
 from rayflow.report.training import training_section
 from rayflow.report.win_rate import Endings, cut_share, is_start
 from rayflow.selection.rejection import RejectionSampling

@@ -135,7 +135,7 @@ def test_the_column_alone_says_which_reward_it_is_and_no_table_hides_anothers():
         "Table 1: gold": {"gold"},
         "Table 1: proxy": {"proxy"},
     }
-    assert "Gold and proxy (b): gold: of 1 pair" in page(found)
+    assert "Gold and proxy (b): gold: of 1 pair" in page(found).html()
 
 
 def test_a_table_shows_ours_beside_the_papers():

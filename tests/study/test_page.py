@@ -17,7 +17,7 @@ from tests.study import example
 
 
 def test_the_page_shows_tables_drawings_the_order_and_the_notes_as_text():
-    text = page(example.made_up())
+    text = page(example.made_up()).html()
     assert text.count("<figure>") == 3 and "<script" not in text
     for drawing in re.findall(r"<svg.*?</svg>", text, re.S):
         assert ElementTree.fromstring(drawing).get("aria-label")
@@ -27,7 +27,7 @@ def test_the_page_shows_tables_drawings_the_order_and_the_notes_as_text():
 
 
 def test_what_was_found_comes_before_what_to_know_and_the_drawings():
-    text = page(example.made_up({**example.CONFIG, "notes": ["Run `rayflow diagnose` <b>."]}))
+    text = page(example.made_up({**example.CONFIG, "notes": ["Run `rayflow diagnose` <b>."]})).html()
     assert "Run <code>rayflow diagnose</code> &lt;b&gt;." in text
     places = [text.index(each) for each in ('class="cards"', 'id="opinions"', 'class="notes"', 'id="plane"')]
     assert places == sorted(places)
@@ -37,7 +37,7 @@ def test_what_was_found_comes_before_what_to_know_and_the_drawings():
 
 
 def test_a_pair_of_the_papers_is_said_to_differ_clearly_or_not_either_way():
-    text = page(example.made_up())
+    text = page(example.made_up()).html()
     assert re.findall(r"<td>((?:not )?clearly the (?:same|other) way)</td>", text).count(
         "not clearly the other way"
     )
@@ -49,7 +49,7 @@ def test_points_of_a_sweep_are_called_by_their_setting_and_the_legend_has_only_w
     drawing = plane(found.config, found.rows, "gold")
     assert ">gamma 5</text>" in drawing.svg and ">gain in mean gold reward</text>" in drawing.svg
     assert "RSO 0.25 at 1.5" in drawing.svg
-    assert "Points labelled gamma are a sweep of &#39;RSO&#39;" in page(found)
+    assert "Points labelled gamma are a sweep of &#39;RSO&#39;" in page(found).html()
     assert [style for style, *_ in drawing.legend] == ["before triangle", "chosen square", "after circle"]
     assert len({(style, shape) for style, shape, _ in GROUPS.values()}) == len(GROUPS)
     assert len({shape for _, shape, _ in GROUPS.values()}) == len(GROUPS)
@@ -109,8 +109,10 @@ def test_a_gain_is_drawn_where_both_rows_and_the_worth_of_the_pairs_are_known():
     found = example.made_up({**example.CONFIG, "gains": {"rso": "direct", "sft": "direct", "absent": "sft"}})
     (tip,) = re.findall(r"<title>(.*?)</title></g>", gains(found.config, found.rows, found.pairs).svg)
     assert "+15.6 points" in tip and "58% of its pairs" in tip  # 4.75 against 3.5 of 8
-    assert '<section id="gains">' in page(found)
-    assert "gains" not in page(example.made_up({**example.CONFIG, "gains": {"rso": "absent"}})).split('"')
+    assert '<section id="gains">' in page(found).html()
+    assert "gains" not in page(example.made_up({**example.CONFIG, "gains": {"rso": "absent"}})).html().split(
+        '"'
+    )
 
 
 def test_a_rival_that_is_no_row_is_named():

@@ -25,18 +25,17 @@ from rayflow.refresh.table.gate import Findings, Verdict, Z
 from rayflow.refresh.table.measure import Drawn
 from rayflow.report import plane
 from rayflow.report.charts import Figure, Frame, Layer, Values, overlaid, plain
-from rayflow.report.page import (
-    Card,
+from rayflow.report.job import (
     FailureCount,
     JobReport,
-    render_template,
+    job_sections,
     summary_of,
     time_card,
     timing_of,
-    title_of,
     versions,
-    write_page,
 )
+from rayflow.report.names import title_of
+from rayflow.report.page import Card, Fact, Page, Section, moment
 from rayflow.report.plane import Mark
 from rayflow.report.spend import spend_section
 from rayflow.storage.paths import Place
@@ -87,7 +86,7 @@ def write_report(config: RefreshConfig, folder: RefreshFolder, made: RefreshOutc
         versions=versions(PACKAGES),
     )
     details.store(folder)
-    write_refresh_report(collect(folder, made.record, details), attempt)
+    page(collect(folder, made.record, details)).write(attempt)
     return write_table_page(folder, entries(folder))
 
 
@@ -97,10 +96,7 @@ def write_table_page(folder: RefreshFolder, history: Sequence[Entry]) -> Place:
     newest, data = max(folder.states(), default=None), None
     if newest is not None:
         data = collect(folder, folder.record(newest), VersionDetails.read(folder, newest))
-    numbers = (
-        content(data) if data else summary_of(JobReport(name=nights.name, created=nights.updated), (), {})
-    )
-    return write_page(folder.root, page(data, nights), nights.summary(numbers))
+    return table_page(nights, data).write(folder.root)
 
 
 def collect(folder: RefreshFolder, record: VersionRecord, details: VersionDetails) -> RefreshReport:
@@ -250,16 +246,11 @@ class RefreshReport(JobReport):
         return next(each for each in self.history if each.version == self.version)
 
 
-def write_refresh_report(data: RefreshReport, folder: Place) -> Place:
-    """Write `report.html` and `summary.json`, each whole or not at all; returns the page's path."""
-    return write_page(folder, page(data), content(data))
-
-
 def content(data: RefreshReport) -> dict[str, Any]:
     """The content of `summary.json`.
 
     Returns:
-        What `page.summary_of` adds, the fields of `RefreshReport` but distributions and example rows (`outcome` as a
+        What `job.summary_of` adds, the fields of `RefreshReport` but distributions and example rows (`outcome` as a
         mapping), and `reasons`.
     """
     common = {"rewards", "tokens", "failing", *(each.name for each in fields(JobReport))}
@@ -268,24 +259,84 @@ def content(data: RefreshReport) -> dict[str, Any]:
     return summary_of(data, (), own)
 
 
-def page(data: RefreshReport | None, nights: Nights | None = None) -> str:
-    """The page of a version as text; with `nights` the table's, which may have no version yet."""
-    values: dict[str, Any] = {"lead": "", "cards": [], "notes": (), "nights": nights}
-    if data is not None:
-        values |= {
-            "data": data,
-            "lead": lead(data),
-            "cards": cards(data),
-            "figures": distributions(data),
-            "history_figures": history(data.history, data.latest),
-            "past": list(reversed(data.history))[:MAX_HISTORY],
-        }
-    if nights is not None:
-        values |= {"lead": nights.lead(values["lead"]), "cards": nights.cards(values["cards"])}
-        values["service_figure"] = service_figure(nights.entries)
-        values["notes"] = nights.last.warnings if nights.last else ()
-        values |= {"history_figures": [], "night_figures": night_figures(nights.entries), "text": night_text}
-    return render_template("refresh.html.j2", **values)
+def page(data: RefreshReport) -> Page:
+    """The page of one version."""
+    return Page(
+        kind="refresh",
+        name=data.name,
+        when=moment(data.created),
+        day=data.date,
+        lead=lead(data),
+        facts=[_readers_fact(data.latest), *_recipe_facts(data)],
+        cards=cards(data),
+        notes=(),
+        sections=_version_sections(data, history(data.history, data.latest)),
+        summary=content(data),
+    )
+
+
+def table_page(nights: Nights, newest: RefreshReport | None) -> Page:
+    """The page of a table: its nights, and then its newest version if it has one."""
+    facts = [_readers_fact(nights.latest)]
+    if pointer := nights.pointer:
+        since = f"{night_text.model_label(pointer.version)}, since {night_text.moment(pointer.since)}"
+        facts.append(Fact("Model in service", since, tooltip=pointer.model))
+    success = nights.last_success
+    facts.append(Fact("Last successful refresh", str(success.date) if success else "none yet"))
+
+    values = {"nights": nights, "text": night_text}
+    figures = {"service_figure": service_figure(nights.entries), "figures": night_figures(nights.entries)}
+    sections = [
+        Section("refresh/notices", values={"notices": nights.notices}, place="above cards"),
+        Section("refresh/nights", "Refreshes", values | figures),
+    ]
+    if trained := nights.trained:
+        title = f"The model of {trained.date}"
+        sections.append(Section("refresh/model", title, values | {"model": trained.model}, link="Model"))
+
+    summary = summary_of(JobReport(name=nights.name, created=nights.updated), (), {})
+    day = nights.last.date if nights.last else None
+    if newest:
+        facts += _recipe_facts(newest)
+        sections += _version_sections(newest, [])  # the nights' charts already show the history
+        summary, day = content(newest), day or newest.date
+    return Page(
+        kind="refresh",
+        name=nights.name,
+        when=moment(nights.updated),
+        day=day,
+        lead=nights.lead(lead(newest) if newest else ""),
+        facts=facts,
+        cards=nights.cards(cards(newest) if newest else []),
+        notes=nights.last.warnings if nights.last else (),
+        notes_heading="Warnings of the last refresh",
+        sections=sections,
+        summary=nights.summary(summary),
+    )
+
+
+def _readers_fact(latest: int | None) -> Fact:
+    return Fact("Readers get", "no version yet" if latest is None else f"version {latest}")
+
+
+def _recipe_facts(data: RefreshReport) -> list[Fact]:
+    return [Fact("Policy", data.policy), Fact("Reward", data.reward)]
+
+
+def _version_sections(data: RefreshReport, history_figures: list[Figure]) -> list[Section]:
+    version, sections = f"version {data.version}", []
+    if data.reasons:
+        notices = [(f"Why {version} was held back", data.reasons)]
+        sections.append(Section("refresh/notices", values={"notices": notices}, place="above cards"))
+    if data.failing:
+        title = f"Rows that failed the checks of {version}"
+        sections.append(Section("refresh/rows", title, {"failing": data.failing}, link="Failing rows"))
+    sections += [
+        Section("refresh/prompts", f"What became of the prompts of {version}", link="Prompts"),
+        Section("refresh/gate", "The gate", {"figures": distributions(data)}, link="Gate"),
+        Section("refresh/history", "Versions", {"figures": history_figures, "num_shown": MAX_HISTORY}),
+    ]
+    return job_sections(data, sections)
 
 
 def lead(data: RefreshReport) -> str:

@@ -12,7 +12,8 @@ from rayflow.errors import ArtifactError
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.report.failing_rows import ExampleRow, FailingRows
 from rayflow.report.charts import Histogram
-from rayflow.report.page import FailureCount, StageTiming, replace_file
+from rayflow.report.job import FailureCount, StageTiming
+from rayflow.report.page import replace_file
 from rayflow.storage.files import read_json
 
 _FILE = "version-details.json"

@@ -19,7 +19,7 @@ from rayflow import __version__
 from rayflow.core import formatting as words
 from rayflow.report import plane
 from rayflow.report.charts import Figure, Frame, percents, plain
-from rayflow.report.page import SCHEMA_VERSION, Card, render_template, strict, write_page
+from rayflow.report.page import SCHEMA_VERSION, Card, Fact, Page, Section, moment, strict
 from rayflow.report.plane import Mark, labels
 from rayflow.report.win_rate import LENGTH_WARNING, few_notes
 from rayflow.storage.paths import Place
@@ -63,9 +63,7 @@ def write_diagnosis(
     found: Diagnosis, subject: Subject, folder: Place, rates: PassRates | None = None, remark: str = ""
 ) -> Place:
     """Write `diagnose.html` and `diagnose.json`, each whole or not at all; returns the page's path."""
-    return write_page(
-        folder, page(found, subject, rates, remark), content(found, subject, rates), (PAGE, NUMBERS)
-    )
+    return page(found, subject, rates, remark).write(folder)
 
 
 def header(subject: Subject) -> dict[str, Any]:
@@ -97,24 +95,71 @@ def content(found: Diagnosis, subject: Subject, rates: PassRates | None = None) 
     )
 
 
-def page(found: Diagnosis, subject: Subject, rates: PassRates | None = None, remark: str = "") -> str:
-    """The page as text; `remark` follows its first sentences."""
-    return render_template(
-        "diagnose.html.j2",
-        found=found,
-        subject=subject,
-        digits=digits(found),
+def page(found: Diagnosis, subject: Subject, rates: PassRates | None = None, remark: str = "") -> Page:
+    """The page of a run with one reward. `remark` follows its first sentences."""
+    figures = {"frontier": frontier(found), "figures": [acceptance(found), divergence(found)]}
+    sections = [Section("diagnose/frontier", "Reward against KL", figures, place="above notes")]
+    if rates:
+        values = {
+            "text": pass_page.lead(rates),
+            "rates": rates,
+            "figures": pass_page.figures(rates),
+            "caption": " ".join(pass_page.NOTES),
+            "frontier": None,
+        }
+        sections.append(Section("diagnose/task", "Right and wrong", values, anchor="right"))
+    steps = [
+        (
+            f"To select with beta {found.recommended:g}, from the stored scores:",
+            command(found, subject.folder),
+        )
+    ]
+    if enough := candidates(found):
+        steps.append((enough, ""))
+    sections += [
+        Section("diagnose/betas", "Every beta", {"digits": digits(found)}),
+        Section("diagnose/counts", "Best of N and top k", {"digits": digits(found)}, link="Best of N"),
+        Section("diagnose/length", "Reward and length", link="Length"),
+        Section("diagnose/next", "What to run", {"steps": steps}),
+    ]
+    return diagnosis_page(
+        subject,
         lead=f"{lead(found)} {remark}".strip(),
+        facts=[Fact("Prompts", f"{found.num_prompts:,}")],
         cards=cards(found),
-        command=command(found, subject.folder),
-        notes=notes(found),
-        candidates=candidates(found),
-        rates=rates,
-        pass_lead=rates and pass_page.lead(rates),
-        pass_figures=rates and pass_page.figures(rates),
-        pass_notes=pass_page.NOTES,
-        frontier=frontier(found),
-        figures=[acceptance(found), divergence(found)],
+        sections=sections,
+        summary=content(found, subject, rates),
+    )
+
+
+def diagnosis_page(
+    subject: Subject,
+    *,
+    lead: str,
+    facts: list[Fact],
+    cards: list[Card],
+    sections: list[Section],
+    summary: dict[str, Any],
+) -> Page:
+    """The page of any diagnosis. The subject's facts follow `facts`."""
+    return Page(
+        kind="diagnose",
+        name=subject.name,
+        when=moment(subject.created),
+        lead=lead,
+        facts=[
+            *facts,
+            Fact("Sampling", subject.sampling),
+            Fact("Starting model", subject.model),
+            Fact("Reward", subject.reward),
+        ],
+        cards=cards,
+        notes=summary["notes"],
+        notes_heading="Before you choose by these numbers",
+        sections=sections,
+        summary=summary,
+        page_file=PAGE,
+        summary_file=NUMBERS,
     )
 
 

@@ -23,7 +23,7 @@ from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.result import say_source
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.beta import reward_batches, stacked, task_names, usual_size
-from rayflow.report.page import title_of
+from rayflow.report.names import title_of
 from rayflow.selection.base import selection_needs
 from rayflow.selection.beta import BetaTarget
 from rayflow.selection.gumbel import Gumbel

@@ -11,11 +11,16 @@ from typing import Any
 from rich.console import Console
 
 from rayflow.core import formatting as words
-from rayflow.report.page import render_template, strict, write_page
+from rayflow.report.page import Section, strict
 from rayflow.storage.paths import Place
 from rayflow.tools.diagnose import page, pass_page
 from rayflow.tools.diagnose.estimate import Diagnosis
 from rayflow.tools.diagnose.pass_rates import PassRates
+
+_RESAMPLE = (
+    "To sample more candidates only for the prompts that lack their pairs or right answers, add to the configuration:",
+    "select: {shortfall: resample, max_resamples: 3}",
+)
 
 
 @dataclass(frozen=True)
@@ -96,22 +101,30 @@ def content(tasks: Sequence[TaskDiagnosis], subject: page.Subject) -> dict[str, 
 def write_tasks(tasks: Sequence[TaskDiagnosis], subject: page.Subject, folder: Place) -> Place:
     """Write `diagnose.html` and `diagnose.json`; returns the page's path."""
     single = None if tasks[0].name else tasks[0].rates
-    anchors = [
-        (f"task-{i}", f"Task {task.name}" if task.name else "Right and wrong") for i, task in enumerate(tasks)
-    ]
-    text = render_template(
-        "diagnose_tasks.html.j2",
-        subject=subject,
-        tasks=tasks,
-        anchors=[*anchors, ("next", "What to run")],
+    sections = [_section(task, f"task-{number}") for number, task in enumerate(tasks)]
+    steps = [_RESAMPLE]
+    if select := command(tasks, subject.folder):
+        steps.insert(0, ("To select with each task's recommended beta, from the stored scores:", select))
+    return page.diagnosis_page(
+        subject,
         lead=lead(tasks),
+        facts=[],
         cards=pass_page.cards(single) if single else [],
-        notes=notes(tasks),
-        pass_figures=[pass_page.figures(task.rates) if task.rates else [] for task in tasks],
-        frontiers=[task.beta and page.frontier(task.beta) for task in tasks],
-        command=command(tasks, subject.folder),
-    )
-    return write_page(folder, text, content(tasks, subject), (page.PAGE, page.NUMBERS))
+        sections=[*sections, Section("diagnose/next", "What to run", {"steps": steps})],
+        summary=content(tasks, subject),
+    ).write(folder)
+
+
+def _section(task: TaskDiagnosis, anchor: str) -> Section:
+    values = {
+        "text": task.text if task.name else "",  # a single reward's text is the page's lead
+        "rates": task.rates,
+        "figures": pass_page.figures(task.rates) if task.rates else [],
+        "caption": "",
+        "frontier": task.beta and page.frontier(task.beta),
+    }
+    title = f"Task {task.name}" if task.name else "Right and wrong"
+    return Section("diagnose/task", title, values, anchor=anchor, place="above notes")
 
 
 def print_tasks(tasks: Sequence[TaskDiagnosis], console: Console, run: str) -> None:

@@ -15,7 +15,7 @@ from rich.table import Table
 from rayflow import __version__
 from rayflow.core import formatting as words
 from rayflow.core.stats import excludes_half
-from rayflow.report.page import TEMPLATES, Card, render_template, strict, write_page
+from rayflow.report.page import TEMPLATES, Card, Fact, Page, Section, render_template, strict
 from rayflow.report.win_rate import FEW_PROMPTS
 from rayflow.storage.paths import Place
 
@@ -83,17 +83,24 @@ def write_human_report(
     """
     numbers = {"rayflow_version": __version__, **facts, **asdict(result), "notes": notes(result)}
     feedback = facts.get("feedback", {})
-    told = [*feedback.get("warnings", ()), *feedback.get("sentences", ()), *notes(result)]
-    page = render_template(
-        "human.html.j2",
-        r=result,
-        facts=facts,
+    sections = [Section("human/systems", "Systems"), Section("human/pairs", "Pairwise")]
+    if commented:
+        sections.append(Section("human/comments", "Comments", {"commented": commented}))
+    raters, tasks = words.count(result.num_raters, "rater"), words.count(result.num_tasks, "task")
+    return Page(
+        kind="human",
+        name="Human ratings",
+        when=facts["export"],
         lead=lead(result),
+        facts=[
+            Fact("Systems", ", ".join(each.name for each in result.systems)),
+            Fact("Ratings", f"{result.num_ratings:,} by {raters} on {tasks}"),
+        ],
         cards=cards(result),
-        notes=told,
-        commented=commented,
-    )
-    return write_page(folder, page, strict(numbers))
+        notes=[*feedback.get("warnings", ()), *feedback.get("sentences", ()), *notes(result)],
+        sections=sections,
+        summary=strict(numbers),
+    ).write(folder)
 
 
 def lead(result: HumanResult) -> str:

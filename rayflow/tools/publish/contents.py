@@ -40,7 +40,7 @@ from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.export import export
 from rayflow.report.data_set import CARD, write_data_set
 from rayflow.report.markdown import escape_markdown
-from rayflow.report.page import data_name, model_name, title_of
+from rayflow.report.names import data_name, model_name, title_of
 from rayflow.sources.files.hub import is_on_hub
 from rayflow.sources.layouts.fields import SCORES
 from rayflow.storage import overlay

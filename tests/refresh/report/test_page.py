@@ -12,9 +12,9 @@ from xml.etree import ElementTree
 import numpy as np
 import pytest
 
-from rayflow.refresh.report.page import PastVersion, RefreshReport, content, lead, page, write_refresh_report
+from rayflow.refresh.report.page import PastVersion, RefreshReport, content, lead, page
 from rayflow.refresh.table.gate import Verdict
-from rayflow.report.page import FailureCount
+from rayflow.report.job import FailureCount
 
 BAD = "<script>alert(1)</script>"
 
@@ -78,19 +78,22 @@ def example(held_back: bool = True) -> RefreshReport:
 
 def test_the_reasons_stand_first_and_readers_are_told_what_they_have() -> None:
     report = example()
-    text = page(report)
+    text = page(report).html()
     assert text.index("Why version 9 was held back") < text.index("What became of the prompts")
     assert report.reasons[0] in text
     assert lead(report).endswith("1 check failed. Readers stay with version 8.")
     assert "<dd>version 8</dd>" in text and "2 h" not in lead(report)
     good = example(held_back=False)
-    assert "Why version" not in page(good) and "is what readers get" in lead(good)
+    assert "Why version" not in page(good).html() and "is what readers get" in lead(good)
     first = replace(report, latest=None, baseline=None, history=report.history[-1:])
-    assert "Readers have no version yet." in lead(first) and "no promoted version to compare" in page(first)
+    assert (
+        "Readers have no version yet." in lead(first)
+        and "no promoted version to compare" in page(first).html()
+    )
 
 
 def test_every_drawing_is_well_formed_and_every_version_is_in_the_history() -> None:
-    text = page(example())
+    text = page(example()).html()
     drawings = re.findall(r"<svg.*?</svg>", text, re.DOTALL)
     assert len(drawings) == 4
     for drawing in drawings:
@@ -105,7 +108,7 @@ def test_every_drawing_is_well_formed_and_every_version_is_in_the_history() -> N
 def test_the_numbers_are_strict_json(tmp_path: Path) -> None:
     odd = past(9, reward=None, reward_low=None, reward_high=float("nan"))
     report = replace(example(), history=(past(8), odd))
-    write_refresh_report(report, tmp_path)
+    page(report).write(tmp_path)
     text = (tmp_path / "summary.json").read_text()
     found = json.loads(text, parse_constant=lambda name: pytest.fail(f"{name} is not JSON"))
     assert found["outcome"]["carried over"] == 1020 and found["reasons"] == list(report.reasons)
@@ -127,6 +130,6 @@ def test_names_and_reasons_cannot_plant_markup() -> None:
         config_yaml=BAD,
         versions={BAD: BAD},
     )
-    text = page(bad)
+    text = page(bad).html()
     assert "<script" not in text and "&lt;script&gt;" in text
     assert not re.search(r"https?://|@import|url\(|<link|<img", text)

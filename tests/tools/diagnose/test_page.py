@@ -62,7 +62,7 @@ def printed(diagnosis: Diagnosis) -> str:
 
 
 def test_the_recommendation_stands_in_the_lead_the_table_and_the_drawing(found):
-    text = page(found, SUBJECT)
+    text = page(found, SUBJECT).html()
     assert lead(found).startswith(f"With beta {found.recommended:g} the target policy stays within 1.04 nats")
     assert f'<tr class="picked"><th scope="row">{found.recommended:g}</th>' in text
     assert '<th scope="row">0.5 (this run)</th>' in text
@@ -75,7 +75,7 @@ def test_the_recommendation_stands_in_the_lead_the_table_and_the_drawing(found):
 def test_page_and_terminal_end_with_the_command_that_selects(found):
     named = replace(SUBJECT, folder="runs/my run")
     expected = f"rayflow select &#39;runs/my run&#39; --beta {found.recommended:g}</pre>"
-    assert expected in page(found, named).split('id="length"')[1]
+    assert expected in page(found, named).html().split('id="length"')[1]
     assert printed(found).rstrip().endswith(f"rayflow select RUN --beta {found.recommended:g}")
     without = replace(found, own_beta=None)  # a run whose rule has no beta gets a rule that has
     wanted = f"--set 'select={{kind: rejection, beta: {found.recommended:g}, num_accepted: 8}}'"
@@ -104,16 +104,16 @@ def test_the_number_of_candidates_that_would_do_is_told_for_both_betas(found):
     assert "At beta 0.5 64 candidates per prompt are too few to accept 8" in text
     easy = example(betas=(3.0,), own_beta=3.0, own_kind="rejection", own_accepted=8)
     assert "At beta 3 24 candidates per prompt are enough (sample.num_candidates)." in printed(easy)
-    assert "At beta 3 24 candidates per prompt are enough" in page(easy, SUBJECT)
+    assert "At beta 3 24 candidates per prompt are enough" in page(easy, SUBJECT).html()
 
 
 def test_the_acceptance_is_called_what_it_is(found):
-    text = page(found, SUBJECT)
+    text = page(found, SUBJECT).html()
     assert "Acceptance rate" not in text and "<h2>Expected acceptance</h2>" in text
 
 
 def test_every_drawing_is_well_formed_and_holds_its_numbers(found):
-    drawings = re.findall(r"<svg.*?</svg>", page(found, SUBJECT), re.S)
+    drawings = re.findall(r"<svg.*?</svg>", page(found, SUBJECT).html(), re.S)
     assert len(drawings) == 3
     for drawing in drawings:
         assert ElementTree.fromstring(drawing).get("aria-label")
@@ -138,8 +138,8 @@ def test_the_table_fits_a_terminal_of_eighty_characters(found):
 def test_what_cannot_be_trusted_is_marked_everywhere(found):
     untrusted = [point for point in found.points if not point.trusted]
     assert untrusted and found.choice.trusted
-    assert page(found, SUBJECT).count(" *</td>") == len(untrusted)
-    assert 'class="line after weak"' in page(found, SUBJECT)
+    assert page(found, SUBJECT).html().count(" *</td>") == len(untrusted)
+    assert 'class="line after weak"' in page(found, SUBJECT).html()
     assert "effective sample size below 10" in printed(found)
     assert not any(
         "the effective sample size is only" in note and "sample more" in note for note in notes(found)
@@ -147,12 +147,12 @@ def test_what_cannot_be_trusted_is_marked_everywhere(found):
     greedy = example(kl_budget=9.0)
     assert any("sample more candidates" in note for note in notes(greedy))
     assert any("does not bind" in note for note in notes(greedy))
-    assert "budget 9" not in re.findall(r"<svg.*?</svg>", page(greedy, SUBJECT), re.S)[0]
+    assert "budget 9" not in re.findall(r"<svg.*?</svg>", page(greedy, SUBJECT).html(), re.S)[0]
 
 
 def test_a_lone_beta_and_beta_zero_still_make_a_page():
     for settings in ({"betas": (0.5,), "kl_budget": 9.0}, {"betas": (0.0,), "kl_budget": 9.0}):
-        text = page(example(**settings), SUBJECT)
+        text = page(example(**settings), SUBJECT).html()
         assert "nan" not in "".join(re.findall(r"<svg.*?</svg>", text, re.S)).lower()
 
 
@@ -183,7 +183,7 @@ def test_the_numbers_are_strict_json_with_every_field(found, tmp_path):
 def test_names_cannot_plant_markup(found):
     bad = "<script>1</script>"
     planted = replace(SUBJECT, name=bad, model=bad, sampling=bad, reward=bad)
-    text = page(found, planted)
+    text = page(found, planted).html()
     assert "<script" not in text and "&lt;script&gt;" in text
     assert not re.search(r"https?://|@import|url\(|<link|<img", text)
 
