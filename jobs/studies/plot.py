@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from rayflow.report.charts import ticks
+from rayflow.report.drawing import ticks
 
 _WIDTH, _HEIGHT = 310, 150
 

@@ -16,8 +16,7 @@ from rayflow.evaluation.constant import gold_text, gold_verifier
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.prompt_format import first_prompts
 from rayflow.pipeline.stages.base import read_rows
-from rayflow.report import plane
-from rayflow.report.charts import Figure, Frame, percents
+from rayflow.report.charts import Axis, Chart, Figure, Point, Series
 from rayflow.rewards.verifiers.exact import ExactVerifier
 from rayflow.storage.artifact import each_shard
 
@@ -54,18 +53,19 @@ class AnswersSection:
     @property
     def figures(self) -> list[Figure]:
         """Accuracy against the fraction kept."""
-        points = [(each.fraction, each.accuracy) for each in self.confidence]
-        frame = Frame((0.0, 1.03), (max(0.0, min(y for _, y in points) - 0.1), 1.02), 420, 220)
-        marks = [
-            plane.Mark(*p, "", f"confidence {k.min_confidence:.4f}")
-            for p, k in zip(points, self.confidence, strict=True)
+        points = [
+            Point(each.fraction, each.accuracy, f"confidence {each.min_confidence:.4f}")
+            for each in self.confidence
         ]
-        body = frame.axes(
-            "responses kept, most confident first", x_words=percents, y_words=percents, y_label="accuracy"
+        title = "Accuracy by confidence"
+        chart = Chart(
+            title,
+            Axis("responses kept, most confident first", 0, 1, is_percent=True),
+            Axis("accuracy", max(0.0, min(point.y for point in points) - 0.1), 1, is_percent=True),
+            [Series(points, "after", "circle", line="solid")],
+            size=(420, 220),
         )
-        body += plane.line(frame, points, "after") + plane.marks(frame, marks, "after", "circle")
-        title, caption = "Accuracy by confidence", "With partial credit, accuracy is the mean reward."
-        return [Figure(title, frame.wrap(body, title), (), caption)]
+        return [Figure(title, "With partial credit, accuracy is the mean reward.", [chart])]
 
     @property
     def lead(self) -> str:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from rayflow.report.charts import Histogram, Values, bin_edges, count_in_bins
+from rayflow.report.histograms import Histogram, Values, bin_edges, count_in_bins
 
 MAX_VALUES = 1 << 18
 """Values that a column may keep."""
@@ -23,7 +23,7 @@ Batches = Callable[[], Iterable[Mapping[str, np.ndarray]]]
 
 @dataclass(frozen=True)
 class Bins:
-    """How a column would be drawn (see `report.charts.bin_edges`).
+    """How a column would be drawn (see `histograms.bin_edges`).
 
     Attributes:
         whole: its values are whole numbers.

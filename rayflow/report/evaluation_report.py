@@ -36,8 +36,9 @@ from rayflow.report.benchmarks import (
     benchmarks_summary,
     benchmarks_text,
 )
-from rayflow.report.charts import Figure, Layer, overlaid
+from rayflow.report.charts import Figure
 from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
+from rayflow.report.histograms import Layer, overlaid
 from rayflow.report.job import JobReport, failure_notes, job_facts, job_sections, summary_of, time_card
 from rayflow.report.names import data_name, model_name, title_of
 from rayflow.report.page import Card, Fact, Page, Section, moment, share_card
@@ -413,7 +414,7 @@ def responses(data: EvaluationReport) -> list[Figure]:
             f"Rewards: {name}",
             [Layer("before", data.baseline, sides.baseline), Layer("after", data.policy, sides.policy)],
             f"{name}",
-            "Fraction of responses in each bin. The triangles and dashed lines mark the means.",
+            "Fraction of responses in each bin. The dashed lines mark the means.",
         )
     if data.lengths is not None:
         found += overlaid(

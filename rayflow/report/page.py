@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from rayflow import __version__
 from rayflow.core import formatting as words
+from rayflow.report.drawing import draw
 from rayflow.storage.files import replacing
 from rayflow.storage.paths import Place
 
@@ -176,7 +177,7 @@ def _environment() -> Environment:
         "general": lambda value: words.NONE if value is None else f"{value:g}",
         "first_upper": lambda text: text[:1].upper() + text[1:],
         "code": lambda text: Markup(re.sub("`([^`]+)`", r"<code>\1</code>", str(escape(text)))),
-        "drawing": Markup,  # only for SVG, whose own text `charts` escapes
+        "drawing": lambda chart: Markup(draw(chart)),  # `draw` escapes its text
     }
     environment.globals |= {"count": words.count, "the": words.the}
     macros = vars(environment.get_template("macros.html.j2").module)

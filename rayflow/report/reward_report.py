@@ -14,8 +14,8 @@ from rayflow.core.stats import excludes_half, sigmoid, wilson
 from rayflow.evaluation.reward_quality import Bin, LengthEffect, RewardQuality
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.reward_model import judged_pairs
-from rayflow.report import plane
-from rayflow.report.charts import Figure, Frame, Layer, overlaid, percents
+from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series, Shape
+from rayflow.report.histograms import Layer, overlaid
 from rayflow.report.job import (
     JobReport,
     committed,
@@ -28,7 +28,6 @@ from rayflow.report.job import (
 from rayflow.report.model_card import write_model_card
 from rayflow.report.names import model_name
 from rayflow.report.page import Card, Fact, Page, Section, moment, share_card
-from rayflow.report.plane import Mark
 from rayflow.report.training import (
     OPTIMIZER_CURVES,
     CurveSpec,
@@ -264,24 +263,27 @@ def quality(found: RewardQuality, pairs: JudgedPairs) -> list[Figure]:
 
 def reliability(bins: tuple[Bin, ...], error: float) -> Figure:
     """Predicted probability against the share that came true, with a 95% interval for each bin."""
-    frame = Frame((0.0, 1.0), (0.0, 1.0))
-    body = [
-        frame.axes("predicted probability", x_words=percents, y_words=percents, y_label="observed frequency"),
-        _segment(frame, (0.0, 0.0), (1.0, 1.0), "reference"),
-    ]
-    filled = [each for each in bins if each.count]
-    for each in filled:
-        low, high = wilson(each.observed, each.count)
-        body.append(_segment(frame, (each.predicted, low), (each.predicted, high), "line raw after"))
-    body.append(plane.line(frame, [(each.predicted, each.observed) for each in filled], "after"))
-    body.append(plane.marks(frame, [_mark(each) for each in filled], "after", "circle"))
+    observed = Series(
+        [_bin_point(each) for each in bins if each.count],
+        "after",
+        "circle",
+        name="observed frequency",
+        value=f"expected calibration error {words.percent(error)}",
+        line="solid",
+        interval="bars",
+    )
+    chart = Chart(
+        "Reliability diagram: predicted probability against observed frequency",
+        Axis("predicted probability", 0, 1, is_percent=True),
+        Axis("observed frequency", 0, 1, is_percent=True),
+        [Series([Point(0, 0), Point(1, 1)], "neutral", line="dotted"), observed],
+    )
     return Figure(
         "Reliability",
-        frame.wrap("".join(body), "Reliability diagram: predicted probability against observed frequency"),
-        (("after circle", "observed frequency", f"expected calibration error {words.percent(error)}"),),
-        "Observed frequency for each predicted probability, with the order within pairs randomized. The dashed "
+        "Observed frequency for each predicted probability, with the order within pairs randomized. The dotted "
         "line is perfect calibration. A flatter curve is overconfident, a steeper one underconfident. Thin "
         "lines are 95% intervals.",
+        [chart],
     )
 
 
@@ -295,43 +297,35 @@ def by_length(pairs: JudgedPairs) -> list[Figure]:
     model, label = sigmoid(sign * pairs.margins[unequal]), (sign + 1) / 2
     parts = [p for p in np.array_split(np.argsort(difference[unequal], kind="stable"), 10) if len(p)]
     place = [float(difference[unequal][part].mean()) for part in parts]
-    frame = Frame((0.0, max(place) * 1.05), (0.0, 1.0))
-    body = [
-        frame.axes(
-            "tokens by which one response is longer (bin mean)",
-            y_words=percents,
-            y_label="preference for the longer",
-        ),
-        _segment(frame, (0.0, 0.5), (max(place) * 1.05, 0.5), "reference"),
-    ]
-    legend = []
-    for style, shape, name, values in (
-        ("neutral", "square", "labels", label),
-        ("after", "circle", "model", model),
-    ):
-        points = [(x, float(values[part].mean())) for x, part in zip(place, parts, strict=True)]
-        marks = [Mark(x, y, "", f"{name}: {words.percent(y)} at {words.number(x)} tokens") for x, y in points]
-        body += [plane.line(frame, points, style), plane.marks(frame, marks, style, shape)]
-        legend.append((f"{style} {shape}", name, f"mean {words.percent(float(values.mean()))}"))
-    return [
-        Figure(
-            "Preference for the longer response",
-            frame.wrap("".join(body), "Preference for the longer response by difference in length"),
-            tuple(legend),
-            "Fraction of labels, and mean probability of the model, in favour of the longer response. Where "
-            "the model's curve is higher, it rewards length more than the labels do.",
+
+    def series(name: str, values: np.ndarray, color: str, shape: Shape) -> Series:
+        means = [float(values[part].mean()) for part in parts]
+        points = [
+            Point(x, y, f"{name}: {words.percent(y)} at {words.number(x)} tokens")
+            for x, y in zip(place, means, strict=True)
+        ]
+        return Series(
+            points, color, shape, name=name, value=f"mean {words.percent(float(values.mean()))}", line="solid"
         )
-    ]
+
+    chart = Chart(
+        "Preference for the longer response by difference in length",
+        Axis("tokens by which one response is longer (bin mean)", 0),
+        Axis("preference for the longer", 0, 1, is_percent=True),
+        [series("labels", label, "neutral", "square"), series("model", model, "after", "circle")],
+        guides=[Guide("y", 0.5)],
+    )
+    caption = (
+        "Fraction of labels, and mean probability of the model, in favour of the longer response. Where "
+        "the model's curve is higher, it rewards length more than the labels do."
+    )
+    return [Figure("Preference for the longer response", caption, [chart])]
 
 
-def _mark(each: Bin) -> Mark:
+def _bin_point(each: Bin) -> Point:
     tip = (
         f"{words.percent(each.low, 0)} to {words.percent(each.high, 0)}: {words.count(each.count, 'pair')}, "
         f"predicted {words.percent(each.predicted)}, observed {words.percent(each.observed)}"
     )
-    return Mark(each.predicted, each.observed, "", tip)
-
-
-def _segment(frame: Frame, start: tuple[float, float], end: tuple[float, float], style: str) -> str:
-    (x1, y1), (x2, y2) = ((frame.x(x), frame.y(y)) for x, y in (start, end))
-    return f'<line class="{style}" x1="{x1:.1f}" y1="{y1:.1f}" x2="{x2:.1f}" y2="{y2:.1f}"/>'
+    low, high = wilson(each.observed, each.count)
+    return Point(each.predicted, each.observed, tip, low=low, high=high)

@@ -18,8 +18,7 @@ from rayflow.pipeline.result import result_round
 from rayflow.pipeline.rounds.history import REWARD, SECONDS, START, History, Result, read_history, round_name
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.verdict.record import StoredVerdict, read_verdict
-from rayflow.report import plane
-from rayflow.report.charts import Figure, Frame
+from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
 from rayflow.report.method_name import method_fact
 from rayflow.report.page import (
     SCHEMA_VERSION,
@@ -340,7 +339,7 @@ def _figures(history: History, result_number: int) -> list[Figure]:
         REWARD,
         f"{_part(history).title()} reward",
         "The mean over fixed prompts and seeds. The band is one standard error. The ring marks the result.",
-        size=(960.0, 300.0),
+        size=(960, 300),
     )
     for name in dict.fromkeys(name for result in results.values() for name in result.scores.rewards if name):
         figures += reward_figure(
@@ -364,7 +363,7 @@ def _against_time(
     caption: str,
     errors: dict[int, float] | None = None,
     limit: float | None = None,
-    size: tuple[float, float] = (400.0, 226.0),
+    size: tuple[int, int] = (400, 226),
 ) -> Figure:
     results, errors = history.results, errors or {}
     ends = dict(
@@ -376,38 +375,33 @@ def _against_time(
     )
     total = max(ends.values()) or 1.0
     unit, seconds = ("hours", 3600) if total > 7200 else ("minutes", 60) if total > 120 else ("seconds", 1)
-    points = {number: (ends[number] / seconds, value) for number, value in values.items()}
-    heights = [value + side * errors.get(number, 0.0) for number, value in values.items() for side in (-1, 1)]
-    low, high = min(heights), max(heights + ([limit] if limit else []))
-    margin = 0.1 * (high - low) or abs(high) / 2 or 0.5
-    right = total / seconds
-    frame = Frame(
-        (-0.02 * right, 1.03 * right),
-        (max(low - margin, 0.0) if low >= 0 else low - margin, high + margin),
-        *size,
-    )
-    discarded = [number for number in points if number and results[number].harm]
-    kept = [number for number in points if number not in discarded]
-    marks = {
-        number: plane.Mark(*point, str(number or "start"), f"{_model_name(number)}: {words.number(point[1])}")
-        for number, point in points.items()
+    points = {
+        number: Point(
+            ends[number] / seconds,
+            value,
+            tooltip=f"{_model_name(number)}: {words.number(value)}",
+            # Rounds gather just below a limit, where their numbers would cover its name.
+            label="" if limit else str(number or "start"),
+            low=value - errors.get(number, 0.0),
+            high=value + errors.get(number, 0.0),
+        )
+        for number, value in values.items()
     }
-    line = [points[number] for number in kept]
-    body = frame.axes(f"wall time in {unit}")
-    if any(errors.values()):
-        lows, highs = ([values[number] + side * errors[number] for number in kept] for side in (-1, 1))
-        body += plane.band(frame, [x for x, _ in line], lows, highs, "after")
-    body += plane.line(frame, line, "after")
-    body += plane.marks(frame, [marks[number] for number in kept], "after", "circle")
-    body += plane.marks(frame, [marks[number] for number in discarded], "before", "square")
-    body += plane.ring(frame, *points[result_number]) if result_number in points else ""
-    # Rounds gather just below a limit, where their numbers would cover its name.
-    body += plane.level(frame, limit, "max_drift") if limit else plane.labels(frame, [*marks.values()], line)
-    legend = (
-        ("after circle", "round", ""),
-        *((("before square", "round that did harm", ""),) if discarded else ()),
+    discarded = [point for number, point in points.items() if number and results[number].harm]
+    kept = [point for number, point in points.items() if not (number and results[number].harm)]
+    chart = Chart(
+        f"{title} against wall time",
+        Axis(f"wall time in {unit}", -0.03 * total / seconds),
+        Axis(),
+        [
+            Series(kept, "after", "circle", name="round", line="solid", interval="band" if errors else None),
+            Series(discarded, "before", "square", name="round that did harm"),
+        ],
+        guides=[Guide("y", limit, "max_drift")] if limit else [],
+        ring=points.get(result_number),
+        size=size,
     )
-    return Figure(title, frame.wrap(body, f"{title} against wall time"), legend, caption)
+    return Figure(title, caption, [chart])
 
 
 def _model_name(number: int) -> str:

@@ -35,7 +35,6 @@ from rayflow.report.benchmarks import (
     benchmarks_summary,
     benchmarks_text,
 )
-from rayflow.report.charts import mean_of
 from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
 from rayflow.report.gains import (
     GainsSection,
@@ -45,6 +44,7 @@ from rayflow.report.gains import (
     gains_section,
     gains_summary,
 )
+from rayflow.report.histograms import mean_of
 from rayflow.report.job import (
     JobReport,
     committed,

@@ -20,8 +20,9 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_table
 from rayflow.pipeline.stages.reference import Mismatch, is_recomputed, mismatch_of
 from rayflow.report import outcomes
-from rayflow.report.charts import Figure, Layer, Values, any_below_zero, mean_of, overlaid, size_of
+from rayflow.report.charts import Figure
 from rayflow.report.distributions import Bins, distributions
+from rayflow.report.histograms import Layer, Values, any_below_zero, mean_of, overlaid, size_of
 from rayflow.report.page import Card
 from rayflow.report.win_rate import CUT_WARNING, against_cuts
 from rayflow.selection.all import All
@@ -333,12 +334,10 @@ def selection_figures(section: SelectionSection) -> list[Figure]:
     """Rewards before and after selection where there are any, acceptance rates, rounds; outcomes and tasks as text."""
     found = []
     if counts := outcomes.totals(section.tasks):
-        found.append(Figure("Right and wrong", "", (), outcomes.outcome_text(counts)))
+        found.append(Figure("Right and wrong", outcomes.outcome_text(counts)))
     if section.adaptive is not None:
-        found.append(Figure("Adaptive sampling", "", (), outcomes.adaptive_text(section.adaptive)))
-    found += [
-        Figure(f"Task {task.task}", "", (), outcomes.task_text(task)) for task in section.tasks if task.task
-    ]
+        found.append(Figure("Adaptive sampling", outcomes.adaptive_text(section.adaptive)))
+    found += [Figure(f"Task {task.task}", outcomes.task_text(task)) for task in section.tasks if task.task]
     if section.candidate_rewards is not None and section.accepted_rewards is not None:
         found += overlaid(
             "Rewards before and after selection",

@@ -8,10 +8,10 @@ from typing import Any, Literal
 
 import numpy as np
 
-from rayflow.core import formatting as words
 from rayflow.core.options import KindOptions
 from rayflow.pipeline.plan import Plan
-from rayflow.report.charts import Curve, Figure, curves
+from rayflow.report.charts import Figure
+from rayflow.report.curves import Curve, curves
 from rayflow.report.names import title_of
 from rayflow.training.metrics import kept_step, logged_steps
 
@@ -137,15 +137,8 @@ def training_figures(section: TrainingSection, shown: Sequence[CurveSpec] = CURV
             rows = [(row["step"], row[key]) for row in section.history if row.get(key) is not None]
             steps, values = np.array(rows, np.float64).reshape(-1, 2).T
             series.append(Curve(style, label, steps, values))
-        svg = curves(series, **options)
-        if svg:
-            word = words.percent if options.get("shares") else words.number
-            legend = tuple(
-                (curve.style, curve.label, f"last {word(float(curve.values[-1]))}")
-                for curve in series
-                if curve.values.size
-            )
-            found.append(Figure(title, svg, legend, caption))
+        if chart := curves(series, **options):
+            found.append(Figure(title, caption, [chart]))
     return found
 
 

@@ -6,16 +6,13 @@ from collections.abc import Iterator
 from dataclasses import asdict, fields
 from typing import Any
 
-import numpy as np
-
 from rayflow.core.formatting import count, percent
 from rayflow.core.formatting import reward as reward_text
 from rayflow.core.verdict_rules import Outcome
 from rayflow.evaluation.win_rate import WinRate
 from rayflow.pipeline.verdict.advice import broken_sentence
 from rayflow.pipeline.verdict.record import Opinion, StoredVerdict
-from rayflow.report import plane
-from rayflow.report.charts import Figure, Frame, percents
+from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
 from rayflow.report.page import Card, share_card
 from rayflow.training.search import rate_text, unmeasured, unvalidated, winner
 
@@ -136,38 +133,31 @@ def candidate_figures(verdict: StoredVerdict) -> list[Figure]:
     shown = [each for each in verdict.candidates if each.win_rate is not None and each.drift is not None]
     if len(shown) < 2:
         return []
-    points = [((each.drift or 0) ** 0.5, each.win_rate or 0) for each in shown]
-    limit, rates = (verdict.max_drift or 0) ** 0.5, [0.5, *(y for _, y in points)]
-    right = 1.15 * max(limit, *(x for x, _ in points), 0.01)
-    frame = Frame((-0.03 * right, right), (min(rates) - 0.04, max(rates) + 0.04), 640, 300)
-    marks = [
-        plane.Mark(*point, each.name, "; ".join((each.name, *each.faults)))
-        for each, point in zip(shown, points, strict=True)
-    ]
-    ticks = [
-        0.0,
-        *(10 ** (each / 2) for each in plane.log_ticks(2 * np.log10(right / 8), 2 * np.log10(right))),
-    ]
-    body = frame.axes(
-        "drift: KL in nats per token, on a square-root scale",
-        x_ticks=ticks,
-        x_words=lambda values: [f"{each**2:.3g}" for each in values],
-        y_words=percents,
-        y_label="validation win rate",
-    )
-    body += plane.upright(frame, limit, "max_drift") if limit else ""
-    legend = (("after", "within the limits", "●"), ("before", "breaks a limit", "■"))
-    for is_broken, style, shape in ((False, "after", "circle"), (True, "before", "square")):
-        own = [mark for mark, each in zip(marks, shown, strict=True) if bool(each.faults) == is_broken]
-        body += plane.marks(frame, own, style, shape)
-    body += "".join(
-        plane.ring(frame, *p) for p, each in zip(points, shown, strict=True) if each is verdict.chosen
+    within: list[Point] = []
+    beyond: list[Point] = []
+    ring = None
+    for each in shown:
+        point = Point(each.drift or 0, each.win_rate or 0, "; ".join((each.name, *each.faults)), each.name)
+        (beyond if each.faults else within).append(point)
+        if each is verdict.chosen:
+            ring = point
+    title, rates = "Gain against drift", [0.5, *(point.y for point in (*within, *beyond))]
+    chart = Chart(
+        title,
+        Axis("drift: KL in nats per token, on a square-root scale", 0, scale="sqrt"),
+        Axis("validation win rate", min(rates) - 0.04, max(rates) + 0.04, is_percent=True),
+        [
+            Series(within, "after", "circle", name="within the limits"),
+            Series(beyond, "before", "square", name="breaks a limit"),
+        ],
+        guides=[Guide("x", verdict.max_drift, "max_drift")] if verdict.max_drift else [],
+        ring=ring,
+        size=(640, 300),
     )
     caption = (
         "Each point is a learning rate, or its average with the starting weights. The ring marks the winner."
     )
-    title = "Gain against drift"
-    return [Figure(title, frame.wrap(body + plane.labels(frame, marks), title), legend, caption)]
+    return [Figure(title, caption, [chart])]
 
 
 def choice_summary(verdict: StoredVerdict) -> dict[str, Any]:

@@ -17,7 +17,8 @@ from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.result import history_of_round
 from rayflow.pipeline.stages.base import read_table
-from rayflow.report.charts import Figure, Layer, Values, overlaid
+from rayflow.report.charts import Figure
+from rayflow.report.histograms import Layer, Values, overlaid
 from rayflow.report.overlap import Overlap
 from rayflow.report.page import Card, share_card
 from rayflow.storage.artifact import Artifact, each_shard
@@ -176,7 +177,7 @@ def evaluation_figures(section: EvaluationSection) -> list[Figure]:
                 Layer("after", "trained model", section.policy_rewards),
             ],
             f"reward on {section.prompts_are} prompts",
-            f"Fraction of responses in each reward bin, {which}. The triangles and dashed lines mark the means.",
+            f"Fraction of responses in each reward bin, {which}. The dashed lines mark the means.",
         )
     if section.baseline_lengths is not None and section.policy_lengths is not None:
         found += overlaid(

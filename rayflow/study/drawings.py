@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Mapping
 
 from rayflow.config.study import StudyConfig
 from rayflow.core import formatting as words
-from rayflow.report import plane as draw
-from rayflow.report.charts import Figure, Frame, percents
-from rayflow.report.plane import Mark, labels
+from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series, Shape
 from rayflow.study.results import RowSummary, difference, rewards_of
 from rayflow.study.run_study import PairQuality
 
-GROUPS = {
+GROUPS: dict[str, tuple[str, Shape, str]] = {
     "direct": ("before", "triangle", "annotator's pairs, no proxy"),
     "sft": ("chosen", "square", "samples of the SFT policy"),
     "rso": ("after", "circle", "rejection sampling"),
@@ -31,38 +28,29 @@ def plane(config: StudyConfig, rows: Mapping[str, RowSummary], reward: str) -> F
     is_crowded = len(close) > 4 and len(close) >= 0.85 * len(points)
     points = close if is_crowded else points
     below = _listed(config, {name: row for name, row in rows.items() if name not in points}, reward)
-    origin = [] if is_crowded else [Mark(0.0, 0.0, "SFT policy", "SFT policy")]
-    xs, ys = zip(*((mark.x, mark.y) for mark in origin), *points.values(), strict=True)
-    frame = Frame(_room(min(xs), max(xs)), _room(min(ys), max(ys)), 820.0, 440.0)
-    parts = [
-        frame.axes(
-            "KL from the SFT policy (nats per response)", num_rows=7, y_label=f"gain in mean {reward} reward"
-        )
-    ]
-    titles, swept, spots = config.all_rows, _swept(config), list(origin)
-    for group, (style, shape, _) in GROUPS.items():
-        members = [name for name in points if titles[name].group == group]
-        named = [swept.get(name, titles[name].title) for name in members]
-        tips = [_tip(titles[name].title, rows[name], reward) for name in members]
-        found = [Mark(*points[name], *said) for name, *said in zip(members, named, tips, strict=True)]
-        parts.append(draw.marks(frame, found, style, shape))
-        spots += found
-    parts += [draw.marks(frame, origin, "before", "circle"), labels(frame, spots)]
-    groups = {titles[name].group for name in points}
-    legend = tuple(
-        (f"{style} {shape}", label, "") for key, (style, shape, label) in GROUPS.items() if key in groups
+    titles, swept = config.all_rows, _swept(config)
+    series = [] if is_crowded else [Series([Point(0, 0, "SFT policy", "SFT policy")], "before", "circle")]
+    for group, (color, shape, legend) in GROUPS.items():
+        members = [
+            Point(kl, gain, _tip(titles[name].title, rows[name], reward), swept.get(name, titles[name].title))
+            for name, (kl, gain) in points.items()
+            if titles[name].group == group
+        ]
+        series.append(Series(members, color, shape, name=legend))
+    chart = Chart(
+        f"Gain in {reward} reward against KL from the SFT policy in nats: {_listed(config, rows, reward)}",
+        Axis("KL from the SFT policy (nats per response)"),
+        Axis(f"gain in mean {reward} reward"),
+        series,
+        size=(820, 440),
     )
     return Figure(
         f"Gain in {reward} reward against KL",
-        frame.wrap(
-            "".join(parts),
-            f"Gain in {reward} reward against KL from the SFT policy in nats: {_listed(config, rows, reward)}",
-        ),
-        legend,
         "Each point is one method, averaged over seeds. Up is more reward, right is further from the SFT policy. "
         f"Points have tooltips.{_sweeps_caption(config)}"
         + (" The axes do not begin at zero, where the SFT policy is." if is_crowded else "")
         + (f" Below the plotted range (gain at KL): {below}." if below else ""),
+        [chart],
     )
 
 
@@ -98,46 +86,38 @@ def sweep(config: StudyConfig, key: str, rows: Mapping[str, RowSummary]) -> Figu
     names = options.named(key)
     there = {value: rows[name] for value, name in names.items() if name in rows}
     is_log = min(names) > 0
-    places = {value: math.log10(value) if is_log else float(i) for i, value in enumerate(names)}
-    frame = Frame(_room(min(places.values()), max(places.values())), (0.0, 1.0))
-    body = [
-        frame.axes(
-            f"{options.setting}" + (" (log scale)" if is_log else ""),
-            x_ticks=list(places.values()),
-            x_words=lambda _: [f"{value:g}" for value in places],
-            y_words=percents,
-            y_label="win rate against the SFT policy",
+    places = {value: value if is_log else float(place) for place, value in enumerate(names)}
+    styles: tuple[tuple[str, Shape], ...] = (("after", "circle"), ("before", "square"))
+    series = []
+    for reward, (color, shape) in zip(rewards_of(rows), styles, strict=False):
+        points = []
+        for value, row in there.items():
+            won = row.wins[reward]
+            tooltip = f"{key} {value:g}: {reward} win rate {words.percent(won.mean)}"
+            points.append(Point(places[value], won.mean, tooltip, low=won.low, high=won.high))
+        series.append(Series(points, color, shape, name=f"{reward} win rate", line="solid", interval="band"))
+    chart = Chart(
+        f"{options.title}: {'; '.join(point.tooltip for each in series for point in each.points)}",
+        Axis(
+            f"{options.setting} (log scale)" if is_log else options.setting,
+            scale="log" if is_log else "linear",
+            ticks={place: f"{value:g}" for value, place in places.items()},
         ),
-        draw.level(frame, 0.5, "even"),
-    ]
-    legend, said = [], []
-    for reward, style, shape in zip(
-        rewards_of(rows), ("after", "before"), ("circle", "square"), strict=False
-    ):
-        estimates = [row.wins[reward] for row in there.values()]
-        xs = [places[value] for value in there]
-        spots = [
-            Mark(x, found.mean, "", f"{key} {value:g}: {reward} win rate {words.percent(found.mean)}")
-            for x, found, value in zip(xs, estimates, there, strict=True)
-        ]
-        body.append(draw.band(frame, xs, [e.low for e in estimates], [e.high for e in estimates], style))
-        body.append(draw.line(frame, [(spot.x, spot.y) for spot in spots], style))
-        body.append(draw.marks(frame, spots, style, shape))
-        legend.append((f"{style} {shape}", f"{reward} win rate", ""))
-        said += [spot.tip for spot in spots]
-    return Figure(
-        options.title,
-        frame.wrap("".join(body), f"{options.title}: {'; '.join(said)}"),
-        tuple(legend),
-        f"'{config.rows[options.row].title}' against the SFT policy, means over seeds with their intervals.",
+        Axis("win rate against the SFT policy", 0, 1, is_percent=True),
+        series,
+        guides=[Guide("y", 0.5, "even")],
     )
+    caption = (
+        f"'{config.rows[options.row].title}' against the SFT policy, means over seeds with their intervals."
+    )
+    return Figure(options.title, caption, [chart])
 
 
 def gains(
     config: StudyConfig, rows: Mapping[str, RowSummary], pairs: Mapping[str, PairQuality]
 ) -> Figure | None:
     """What each row of `config.gains` wins over its rival, against how good its pairs are; None before any is known."""
-    points: list[tuple[Mark, float, float]] = []
+    points = []
     for name, rival in config.gains.items():
         agreement = pairs[name].agreement if name in pairs else None
         found = difference(rows[name], rows[rival], "gold") if name in rows and rival in rows else None
@@ -148,37 +128,29 @@ def gains(
             f"'{title}' over '{config.rows[rival].title}': {mean:+.1f} points ({low:.1f} to {high:.1f}); "
             f"gold agrees with {words.percent(agreement, 0)} of its pairs"
         )
-        points.append((Mark(agreement, mean, title, tip), low, high))
+        points.append(Point(agreement, mean, tip, title, low, high))
     if not points:
         return None
-    spots, lows, highs = zip(*sorted(points, key=lambda point: point[0].x), strict=True)
-    xs, curve = [spot.x for spot in spots], [(spot.x, spot.y) for spot in spots]
-    frame = Frame((min(0.5, *xs) - 0.02, 1.0), _room(min(0.0, *lows), max(0.0, *highs)), 820.0, 340.0)
-    body = [
-        frame.axes(
+    points.sort(key=lambda point: point.x)
+    chart = Chart(
+        "; ".join(point.tooltip for point in points),
+        Axis(
             "fraction of the row's pairs that the gold reward agrees with",
-            num_rows=8,
-            x_words=percents,
-            y_label="gold win rate over its baseline row (points)",
+            min(0.5, points[0].x) - 0.02,
+            1,
+            is_percent=True,
         ),
-        draw.band(frame, xs, lows, highs, "after"),
-        draw.level(frame, 0.0, "no gain"),
-        draw.line(frame, curve, "after"),
-        draw.marks(frame, spots, "after", "circle"),
-        labels(frame, spots, curve),
-    ]
+        Axis("gold win rate over its baseline row (points)"),
+        [Series(points, "after", "circle", line="solid", interval="band")],
+        guides=[Guide("y", 0, "no gain")],
+        size=(820, 340),
+    )
     return Figure(
         "Gain against pair quality",
-        frame.wrap("".join(body), "; ".join(spot.tip for spot in spots)),
-        (),
         "Differences are paired by prompt and seed. The band connects the pointwise 95% intervals. A point's "
         "tooltip names its baseline row. An agreement of 50% is chance level.",
+        [chart],
     )
-
-
-def _room(low: float, high: float) -> tuple[float, float]:
-    margin = 0.07 * (high - low) or 0.5
-    return low - margin, high + margin
 
 
 def _tip(title: str, row: RowSummary, reward: str) -> str:

@@ -1,7 +1,4 @@
-"""Numbers in words, ticks and bins, against values worked out by hand."""
-
-import re
-from pathlib import Path
+"""Numbers in words, bins and curves, against values worked out by hand."""
 
 import numpy as np
 import pytest
@@ -9,25 +6,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from rayflow.core import formatting as words
-from rayflow.report.charts import (
-    MAX_BINS,
-    MAX_POINTS,
-    Curve,
-    Frame,
-    Histogram,
-    Layer,
-    bin_edges,
-    curves,
-    is_noisy,
-    only_value,
-    overlaid,
-    percents,
-    plain,
-    smoothed,
-    thinned,
-    ticks,
-)
-from rayflow.report.plane import Mark, marks
+from rayflow.report.curves import MAX_POINTS, Curve, curves, is_noisy, smoothed, thinned
+from rayflow.report.drawing import draw
+from rayflow.report.histograms import MAX_BINS, Histogram, Layer, bin_edges, only_value, overlaid
 from rayflow.report.selection import PairingSection, pairing_figures
 from rayflow.report.training import CURVES
 
@@ -70,14 +51,6 @@ def test_memory_and_counts():
     assert words.percent(0.0214) == "2.1%"
 
 
-def test_ticks_are_round_and_labels_have_the_digits_they_need():
-    assert ticks(-3.1, 4.4, 6) == [-2, 0, 2, 4]
-    assert plain([0.0, 0.25, 0.5]) == ["0.00", "0.25", "0.50"]
-    assert plain([-1.0, 0.0, 1.0]) == ["−1", "0", "1"]
-    assert plain([0.0, 5e-6, 1e-5]) == ["0", "5e-6", "1e-5"]
-    assert percents([0.0, 0.05]) == ["0%", "5%"]
-
-
 @example([49.0, -5e-324])
 @given(st.lists(finite, min_size=1, max_size=50))
 def test_bins_cover_every_value_once(values):
@@ -95,27 +68,6 @@ def test_bins_of_whole_numbers_are_centred_on_them(values):
     assert np.all(np.mod(edges, 1) == 0.5)
     assert len(edges) <= MAX_BINS + 2
     assert np.histogram(array, edges)[0].sum() == len(values)
-
-
-def test_a_frame_maps_its_corners_to_the_margins():
-    frame = Frame((0.0, 10.0), (0.0, 1.0))
-    assert (frame.x(0), frame.x(10)) == (42.0, 390.0)
-    assert (frame.y(0), frame.y(1)) == (190.0, 22.0)
-
-
-def test_the_vertical_axis_has_a_name_above_it_as_text():
-    drawn = Frame((0.0, 1.0), (0.0, 1.0)).axes("x", y_label="<share>")
-    assert '<text class="axis" x="0" y="10">&lt;share&gt;</text>' in drawn
-    assert drawn.count('class="axis"') == 2 and Frame((0.0, 1.0), (0.0, 1.0)).axes("x").count("axis") == 1
-
-
-@pytest.mark.parametrize("shape", ["circle", "square", "diamond", "triangle"])
-def test_every_shape_of_a_point_is_another_one_and_the_legend_can_draw_it(shape):
-    frame = Frame((0.0, 1.0), (0.0, 1.0))
-    drawn = {each: marks(frame, [Mark(0.5, 0.5, "", "")], "after", each) for each in (shape, "other")}
-    assert shape == "triangle" or drawn[shape] != drawn["other"]
-    style = (Path(words.__file__).parents[1] / "report" / "templates" / "style.css").read_text()
-    assert f".swatch.{shape} {{" in style
 
 
 @pytest.mark.parametrize(
@@ -137,14 +89,16 @@ def test_values_that_are_all_the_same_are_known_as_one(values, whole, expected):
 
 def test_a_histogram_of_one_value_is_a_sentence():
     (found,) = overlaid("Passes", [Layer("neutral", "prompts", np.ones(64))], "passes", "Long.", whole=True)
-    assert not found.svg and found.caption == "Every value is 1 (prompts: 64)."
+    assert not found.charts and found.caption == "Every value is 1 (prompts: 64)."
 
 
 def test_a_drawings_description_holds_its_means():
     layers = [Layer("before", "all", np.array([0.25, 0.75])), Layer("after", "kept", np.array([0.75, 1.0]))]
     (found,) = overlaid("Rewards", layers, "reward", "")
-    assert 'aria-label="Histogram of reward: all with mean 0.500, kept with mean 0.875"' in found.svg
-    drawn = curves([Curve("after", "loss", np.array([1, 2]), np.array([1.5, 0.25]))])
+    assert 'aria-label="Histogram of reward: all with mean 0.500, kept with mean 0.875"' in draw(
+        *found.charts
+    )
+    drawn = draw(curves([Curve("after", "loss", np.array([1, 2]), np.array([1.5, 0.25]))]))
     assert 'aria-label="Over training steps: loss from 1.50 to 0.250"' in drawn
 
 
@@ -162,7 +116,7 @@ def test_running_mean_keeps_a_line_and_its_ends():
 
 def test_long_curves_are_thinned_and_gaps_are_skipped():
     values = np.where(np.arange(10_000) % 2, np.nan, 1.0 * np.arange(10_000))
-    drawing = curves([Curve("after", "x", np.arange(10_000.0), values)])
+    drawing = draw(curves([Curve("after", "x", np.arange(10_000.0), values)]))
     assert "nan" not in drawing
     assert len(drawing) < 20_000
 
@@ -174,9 +128,9 @@ def test_a_spike_of_a_single_step_stays_in_a_long_curve_and_its_mean_is_that_of_
     seen = thinned(curve)
     assert set(zip(seen.steps, seen.values, strict=True)) >= {(1234, 50), (7777, -20), (0, values[0])}
     assert seen.steps[-1] == 9999 and np.all(np.diff(seen.steps) > 0) and len(seen.steps) <= MAX_POINTS + 2
-    lines = re.findall(r'<polyline class="(.*?)" points="(.*?)"', curves([curve]))
-    assert [kind for kind, _ in lines] == ["line raw after", "line after"]
-    heights = [[float(point.split(",")[1]) for point in points.split()] for _, points in lines]
+    lines = curves([curve]).series
+    assert [each.line for each in lines] == ["faint", "solid"]
+    heights = [[point.y for point in each.points] for each in lines]
     # One spike in a window of 833 steps lifts the mean by 0.06; the chart is 70 high.
     assert np.ptp(heights[0]) > 20 * np.ptp(heights[1])
 

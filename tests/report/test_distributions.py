@@ -14,8 +14,9 @@ from rayflow.core.rows import Accepted, PreferencePairs, Row, Scores
 from rayflow.core.schema import to_table
 from rayflow.report import distributions as module
 from rayflow.report import selection
-from rayflow.report.charts import Histogram, count_in_bins, mean_of, size_of
 from rayflow.report.distributions import Bins, distributions
+from rayflow.report.drawing import draw
+from rayflow.report.histograms import Histogram, count_in_bins, mean_of, size_of
 from rayflow.report.selection import pairing_section, selection_section
 from rayflow.storage.artifact import Artifact
 
@@ -176,5 +177,5 @@ def test_the_charts_of_bins_are_those_of_the_values(stored: tuple, monkeypatch: 
         selection.selection_figures(section) + selection.pairing_figures(pairing)
         for section, pairing in (values, bins)
     ]
-    assert [figure.svg for figure in drawn[0]] == [figure.svg for figure in drawn[1]]
+    assert [draw(*figure.charts) for figure in drawn[0]] == [draw(*figure.charts) for figure in drawn[1]]
     assert len(drawn[0]) == 4

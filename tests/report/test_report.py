@@ -14,7 +14,7 @@ import pytest
 
 from rayflow.pipeline.checks.capacity import Need
 from rayflow.pipeline.estimates import read_estimates, store_estimates
-from rayflow.report.charts import Histogram
+from rayflow.report.histograms import Histogram
 from rayflow.report.job import FailureCount, StageTiming
 from rayflow.report.run_report import ReportData, lead, notes, summary, write_report
 from rayflow.report.samples import Sample, SamplesSection, draw
@@ -145,7 +145,7 @@ def test_empty_and_constant_values_are_drawn_or_left_out():
     for section in (none, same):
         assert "nan" not in render(replace(data, selection=section, failures=())).lower()
     one = TrainingSection(history=({"step": 1, "loss": float("nan")}, {"step": 2, "loss": 0.5}))
-    assert "<circle" in render(replace(data, training=one))
+    assert 'class="dots after circle"' in render(replace(data, training=one))
     assert "no step has been logged" in render(replace(data, training=TrainingSection(history=())))
 
 

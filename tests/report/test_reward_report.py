@@ -12,6 +12,7 @@ import pytest
 from rayflow.report.job import FailureCount
 from rayflow.report.reward_report import cards, content, lead, notes, page
 from tests.report import reward_example as example
+from tests.report.test_drawing import count_marks
 
 
 @pytest.mark.parametrize(("kind", "drawings"), [("classifier", 4 + 5), ("ranker", 3 + 3)])
@@ -34,7 +35,9 @@ def test_the_reliability_diagram_has_a_point_for_every_bin_that_holds_pairs():
     data = example.finished("ranker", num_pairs=12)
     drawing = re.search(r'<svg[^>]*aria-label="Reliability.*?</svg>', page(data).html(), re.S).group()
     filled = [each for each in data.quality.bins if each.count]
-    assert drawing.count("<circle") == drawing.count('class="line raw after"') == len(filled) < 10
+    assert (
+        count_marks(drawing, "dots after circle") == count_marks(drawing, "error after") == len(filled) < 10
+    )
 
 
 def test_the_summary_holds_the_numbers_and_nothing_that_json_cannot(tmp_path):

@@ -11,6 +11,7 @@ import pytest
 
 from rayflow.config import load_config
 from rayflow.config.study import StudyConfig
+from rayflow.report.drawing import draw
 from rayflow.study.drawings import plane
 from rayflow.study.page import StudyResults, restored, write
 
@@ -41,8 +42,9 @@ def test_rows_of_about_the_same_gain_all_have_their_names_in_the_drawing(found):
         for number, (name, row) in enumerate(found.rows.items())
     }
     drawn = plane(found.config, rows, "gold")
+    svg = draw(*drawn.charts)
     for name, row in found.config.rows.items():
-        assert (f">{row.title}</text>" in drawn.svg) != (name == "qrpo")
+        assert (f">{row.title}</text>" in svg) != (name == "qrpo")
     assert f"(gain at KL): {found.config.rows['qrpo'].title} 0.00 at" in drawn.caption
 
 

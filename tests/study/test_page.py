@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 
 from rayflow.cli.app import app
 from rayflow.errors import ArtifactError
+from rayflow.report.drawing import draw
 from rayflow.study.drawings import GROUPS, gains, plane
 from rayflow.study.page import lead, notes, page, restored, terms, write
 from tests.study import example
@@ -47,10 +48,15 @@ def test_a_pair_of_the_papers_is_said_to_differ_clearly_or_not_either_way():
 def test_points_of_a_sweep_are_called_by_their_setting_and_the_legend_has_only_what_is_drawn():
     found = example.made_up()
     drawing = plane(found.config, found.rows, "gold")
-    assert ">gamma 5</text>" in drawing.svg and ">gain in mean gold reward</text>" in drawing.svg
-    assert "RSO 0.25 at 1.5" in drawing.svg
+    svg = draw(*drawing.charts)
+    assert ">gamma 5</text>" in svg and ">gain in mean gold reward</text>" in svg
+    assert "RSO 0.25 at 1.5" in svg
     assert "Points labelled gamma are a sweep of &#39;RSO&#39;" in page(found).html()
-    assert [style for style, *_ in drawing.legend] == ["before triangle", "chosen square", "after circle"]
+    assert [f"{each.color} {each.shape}" for each in drawing.legend] == [
+        "before triangle",
+        "chosen square",
+        "after circle",
+    ]
     assert len({(style, shape) for style, shape, _ in GROUPS.values()}) == len(GROUPS)
     assert len({shape for _, shape, _ in GROUPS.values()}) == len(GROUPS)
 
@@ -107,7 +113,7 @@ def test_another_json_file_is_refused_by_name(tmp_path):
 
 def test_a_gain_is_drawn_where_both_rows_and_the_worth_of_the_pairs_are_known():
     found = example.made_up({**example.CONFIG, "gains": {"rso": "direct", "sft": "direct", "absent": "sft"}})
-    (tip,) = re.findall(r"<title>(.*?)</title></g>", gains(found.config, found.rows, found.pairs).svg)
+    (tip,) = re.findall(r"<title>(.*?)</title>", draw(*gains(found.config, found.rows, found.pairs).charts))
     assert "+15.6 points" in tip and "58% of its pairs" in tip  # 4.75 against 3.5 of 8
     assert '<section id="gains">' in page(found).html()
     assert "gains" not in page(example.made_up({**example.CONFIG, "gains": {"rso": "absent"}})).html().split(

@@ -23,8 +23,8 @@ from rayflow.refresh.table.changes import COLUMNS, NEW, PROMPT, Attempt
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.gate import Findings, Verdict, Z
 from rayflow.refresh.table.measure import Drawn
-from rayflow.report import plane
-from rayflow.report.charts import Figure, Frame, Layer, Values, overlaid, plain
+from rayflow.report.charts import Axis, Chart, Figure, Point, Series
+from rayflow.report.histograms import Layer, Values, overlaid
 from rayflow.report.job import (
     FailureCount,
     JobReport,
@@ -36,7 +36,6 @@ from rayflow.report.job import (
 )
 from rayflow.report.names import title_of
 from rayflow.report.page import Card, Fact, Page, Section, moment
-from rayflow.report.plane import Mark
 from rayflow.report.spend import spend_section
 from rayflow.storage.paths import Place
 
@@ -411,61 +410,35 @@ def history(versions: tuple[PastVersion, ...], latest: int | None) -> list[Figur
     shown = [each for each in versions if each.reward is not None][-MAX_HISTORY:]
     if len(shown) < 2:
         return []
-    rewards = [(each.reward, each.reward_low, each.reward_high) for each in shown]
-    rows = [(float(each.rows),) for each in shown]
     now = next((each for each in shown if each.version == latest), None)
+
+    def chart(y: Axis, values: list[tuple[float, float | None, float | None]], current: str) -> Chart:
+        """`values` has each version's number and interval. A line joins the promoted versions."""
+        promoted: list[Point] = []
+        held: list[Point] = []
+        for place, (each, (value, low, high)) in enumerate(zip(shown, values, strict=True)):
+            tooltip = f"version {each.version}, {each.date}: {y.label} {words.number(value)}"
+            (promoted if each.promoted else held).append(Point(place, value, tooltip, low=low, high=high))
+        series = [
+            Series(
+                promoted, "after", "circle", name="promoted", value=current, line="solid", interval="band"
+            ),
+            Series(held, "rejected", "square", name="held back", value=str(len(held))),
+        ]
+        x = Axis.of_categories("version", [str(each.version) for each in shown])
+        return Chart(f"{y.label} of the table's versions", x, y, series)
+
+    rewards = [(each.reward, each.reward_low, each.reward_high) for each in shown]
+    rows = [(each.rows, None, None) for each in shown]
     return [
         Figure(
             "Mean reward by version",
-            _timeline(shown, rewards, "mean reward"),
-            (
-                ("after circle", "promoted", f"now {words.reward(now.reward)}" if now else words.NONE),
-                ("rejected square", "held back", str(sum(not each.promoted for each in shown))),
-            ),
             "The band is the mean's 95% interval over prompts. Squares were held back: readers never saw them.",
+            [chart(Axis("mean reward"), rewards, f"now {words.reward(now.reward)}" if now else words.NONE)],
         ),
         Figure(
             "Prompts by version",
-            _timeline(shown, rows, "prompts", from_zero=True),
-            (
-                ("after circle", "promoted", f"now {now.rows:,}" if now else words.NONE),
-                ("rejected square", "held back", ""),
-            ),
             "A sudden drop means that prompts were removed from the data, or failed.",
+            [chart(Axis("prompts", 0), rows, f"now {now.rows:,}" if now else words.NONE)],
         ),
     ]
-
-
-def _timeline(
-    shown: list[PastVersion], values: list[tuple[float | None, ...]], name: str, *, from_zero: bool = False
-) -> str:
-    """Points over versions: promoted ones joined by a line, the others beside it."""
-    known = [v for each in values for v in each if v is not None]
-    low, high = (0.0, max(known)) if from_zero else (min(known), max(known))
-    room = 0.08 * (high - low) or 0.5 * abs(high) or 0.5
-    frame = Frame((-0.4, len(shown) - 0.6), (low if from_zero else low - room, high + room), 400.0, 226.0)
-    step = max(1, len(shown) // 6)
-    places = [float(i) for i in range(0, len(shown), step)]
-    parts = [
-        frame.axes(
-            "version",
-            x_ticks=places,
-            x_words=lambda at: [str(shown[int(i)].version) for i in at],
-            y_words=plain,
-            y_label=name,
-        )
-    ]
-    good = [(i, v) for i, v in enumerate(values) if shown[i].promoted and v[0] is not None]
-    if len(good) > 1 and all(len(v) == 3 and None not in v for _, v in good):
-        parts.append(
-            plane.band(frame, [i for i, _ in good], [v[1] for _, v in good], [v[2] for _, v in good], "after")
-        )
-    parts.append(plane.line(frame, [(i, v[0]) for i, v in good], "after"))
-    for promoted, style, shape in ((True, "after", "circle"), (False, "rejected", "square")):
-        spots = [
-            Mark(i, v[0], "", f"version {each.version}, {each.date}: {name} {words.number(v[0])}")
-            for i, (each, v) in enumerate(zip(shown, values, strict=True))
-            if each.promoted is promoted and v[0] is not None
-        ]
-        parts.append(plane.marks(frame, spots, style, shape))
-    return frame.wrap("".join(parts), f"{name} of the table's versions")

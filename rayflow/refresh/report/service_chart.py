@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from html import escape
 
 from rayflow.core.formatting import percent
 from rayflow.refresh.history import Entry, Standing
-from rayflow.report import plane
-from rayflow.report.charts import Figure, Frame, percents, plain
+from rayflow.refresh.report.charts import night_axis
+from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
 
-_WIDTH, _HEIGHTS = 900.0, (190.0, 140.0, 140.0)
-_MAX_TICKS = 10
 _TITLE = "The served model against model 0"
 
 
@@ -46,75 +42,49 @@ def service_states(entries: Sequence[Entry]) -> list[ServiceState]:
 
 
 def service_figure(entries: Sequence[Entry]) -> Figure | None:
-    """Three panels over the same nights; None before a night has recorded its cost."""
+    """Three charts over the same nights; None before a night has recorded its cost."""
     states = service_states(entries)
-    tokens = [(i, each.tokens / 1000) for i, each in enumerate(states) if each.tokens]
-    if not tokens:
+    if not any(state.tokens for state in states):
         return None
-    standings = {i: each.standing for i, each in enumerate(states) if each.standing}
-    lows, highs = [each.low for each in standings.values()], [each.high for each in standings.values()]
-    drifts = [(i, each.drift) for i, each in enumerate(states) if each.drift is not None]
+    rates, drifts, costs = [], [], []
+    for place, state in enumerate(states):
+        name = f"{state.night.date}, model {state.night.model_version_in_service}"
+        if standing := state.standing:
+            tooltip = f"{name}: {percent(standing.win_rate)}"
+            rates.append(Point(place, standing.win_rate, tooltip, low=standing.low, high=standing.high))
+        if state.drift is not None:
+            drifts.append(Point(place, state.drift, f"{name}: {state.drift:.3g}"))
+        if state.tokens:
+            costs.append(Point(place, state.tokens / 1000, f"{name}: {state.tokens / 1000:.3g}"))
     limit = next((each.night.model.max_drift for each in reversed(states) if each.night.model), None)
-    ranges = (
-        (max(0.0, min([0.5, *lows]) - 0.05), 1.0),
-        (0.0, 1.25 * max([limit or 0.01, *(y for _, y in drifts)])),
-        (0.0, 1.2 * max(y for _, y in tokens)),
-    )
-    top, middle, bottom = (
-        Frame((-0.4, len(states) - 0.6), y, _WIDTH, height)
-        for y, height in zip(ranges, _HEIGHTS, strict=True)
-    )
-    panels = (
-        plane.band(top, list(standings), lows, highs, "after")
-        + _panel(
-            top, states, [(i, each.win_rate) for i, each in standings.items()], "win rate", is_fraction=True
-        )
-        + plane.level(top, 0.5, "model 0"),
-        _panel(middle, states, drifts, "drift, nats per token")
-        + (plane.level(middle, limit, "max_drift") if limit else ""),
-        _panel(bottom, states, tokens, "cost, thousands of tokens"),
-    )
-    body = "".join(
-        f'<g transform="translate(0 {sum(_HEIGHTS[:i]):g})">{each}</g>' for i, each in enumerate(panels)
-    )
     num_promoted = sum(map(_has_promoted, states))
-    legend = (
-        ("after circle", "a model was promoted", str(num_promoted)),
-        ("neutral square", "the model stayed", str(len(states) - num_promoted)),
-    )
+
+    def chart(y: Axis, points: list[Point], guides: list[Guide], height: int) -> Chart:
+        promoted = [point for point in points if _has_promoted(states[int(point.x)])]
+        stayed = [point for point in points if point not in promoted]
+        series = [
+            Series(points, line="solid", interval="band"),
+            Series(promoted, "after", "circle", name="a model was promoted", value=str(num_promoted)),
+            Series(
+                stayed, "neutral", "square", name="the model stayed", value=str(len(states) - num_promoted)
+            ),
+        ]
+        x = night_axis("", [state.night for state in states], max_ticks=10)
+        return Chart(f"{_TITLE}: {y.label}", x, y, series, guides=guides, size=(900, height))
+
+    charts = [
+        chart(Axis("win rate", high=1, is_percent=True), rates, [Guide("y", 0.5, "model 0")], 190),
+        chart(
+            Axis("drift, nats per token", 0), drifts, [Guide("y", limit, "max_drift")] if limit else [], 140
+        ),
+        chart(Axis("cost, thousands of tokens", 0), costs, [], 140),
+    ]
     caption = (
         "The win rate is on the gate's held-out prompts, with its interval. It is somewhat optimistic, because those "
         "prompts chose the model. The cost counts generation, the reference pass and training."
     )
-    return Figure(_TITLE, Frame((0, 1), (0, 1), _WIDTH, sum(_HEIGHTS)).wrap(body, _TITLE), legend, caption)
+    return Figure(_TITLE, caption, charts)
 
 
 def _has_promoted(state: ServiceState) -> bool:
     return state.night.model is not None and state.night.model.status == "promoted"
-
-
-def _panel(
-    frame: Frame,
-    states: Sequence[ServiceState],
-    points: Sequence[tuple[int, float]],
-    label: str,
-    is_fraction: bool = False,
-) -> str:
-    def mark(place: int, value: float) -> plane.Mark:
-        night, text = states[place].night, percent(value) if is_fraction else f"{value:.3g}"
-        return plane.Mark(place, value, "", f"{night.date}, model {night.model_version_in_service}: {text}")
-
-    step = math.ceil(len(states) / _MAX_TICKS)
-    axes = frame.axes(
-        "",
-        x_ticks=range((len(states) - 1) % step, len(states), step),
-        num_rows=3,
-        x_words=lambda places: [escape((states[int(i)].night.date or "")[5:]) for i in places],
-        y_words=percents if is_fraction else plain,
-        y_label=label,
-    )
-    promoted, stayed = (
-        [mark(i, y) for i, y in points if _has_promoted(states[i]) == wanted] for wanted in (True, False)
-    )
-    marks = plane.marks(frame, stayed, "neutral", "square") + plane.marks(frame, promoted, "after", "circle")
-    return axes + plane.line(frame, points, "after") + marks

@@ -11,7 +11,7 @@ import numpy as np
 from rayflow.errors import ArtifactError
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.report.failing_rows import ExampleRow, FailingRows
-from rayflow.report.charts import Histogram
+from rayflow.report.histograms import Histogram
 from rayflow.report.job import FailureCount, StageTiming
 from rayflow.report.page import replace_file
 from rayflow.storage.files import read_json

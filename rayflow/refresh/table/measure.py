@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from rayflow.core.outcomes import TOLERANCE, sum_by_prompt
 from rayflow.core.schema import flat
-from rayflow.report.charts import Histogram, bin_edges, count_in_bins
+from rayflow.report.histograms import Histogram, bin_edges, count_in_bins
 
 COLUMNS = ("prompt_id", "responses", "rewards", "num_tokens", "acceptance_rate", "margins", "attempt")
 FINE = 64

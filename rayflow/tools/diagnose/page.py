@@ -17,10 +17,8 @@ from rich.table import Table
 
 from rayflow import __version__
 from rayflow.core import formatting as words
-from rayflow.report import plane
-from rayflow.report.charts import Figure, Frame, percents, plain
+from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series, Shape
 from rayflow.report.page import SCHEMA_VERSION, Card, Fact, Page, Section, moment, strict
-from rayflow.report.plane import Mark, labels
 from rayflow.report.win_rate import LENGTH_WARNING, few_notes
 from rayflow.storage.paths import Place
 from rayflow.tools.diagnose import pass_page
@@ -33,9 +31,6 @@ if TYPE_CHECKING:
 PAGE, NUMBERS = "diagnose.html", "diagnose.json"
 RANK_WARNING = 0.3
 """Rank correlation with length, within prompts, from which on the page says so."""
-
-Series = tuple[str, str, str, Callable[["BetaPoint"], float]]
-"""Style, name, shape of the points, and what is drawn of each beta."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -295,151 +290,140 @@ def _interval(found: Diagnosis) -> str:
 
 def frontier(found: Diagnosis) -> Figure:
     """Mean reward against KL: the curve of beta, with best-of-N and top-k on the same plane."""
+    betas = [_beta_point(found, point) for point in (found.sft, *found.points)]
+    num_trusted = sum(
+        point.trusted for point in (found.sft, *found.points)
+    )  # the sample size falls with beta
+    best_of = [_count_point(point, "best of N", f"N={point.count}") for point in found.best_of]
+    # The ends of top-k are those of best-of-N. Only the run's own k has a label, since the others lie close by.
+    top_k = [
+        _count_point(point, "top k", f"k={point.count}" if point.count == found.num_accepted else "")
+        for point in found.top_k
+        if 1 < point.count < found.num_candidates
+    ]
+    guides = [
+        Guide("x", found.max_kl, f"log n = {found.max_kl:.2f}, the largest KL measurable with n candidates")
+    ]
+    if found.kl_budget <= found.max_kl:
+        guides.append(Guide("x", found.kl_budget, f"budget {words.number(found.kl_budget)}"))
+    bound = "KL is an upper bound"
+    chart = Chart(
+        f"Mean reward against KL from the SFT policy: {words.number(found.sft.reward.mean)} at no selection, "
+        f"{words.number(found.choice.reward.mean)} with {words.number(found.choice.kl.mean)} nats at the recommended "
+        f"beta {found.recommended:g}",
+        Axis("KL from the SFT policy (nats)", 0),
+        Axis("mean reward"),
+        [
+            Series(betas[:num_trusted], line="solid"),
+            Series(betas[max(num_trusted - 1, 0) :], line="dotted"),
+            Series(
+                betas,
+                "after",
+                "circle",
+                name="pi_beta",
+                value=f"beta {found.recommended:g} is circled",
+                interval="band",
+            ),
+            Series(best_of, "before", "square", name="best of N", value=bound),
+            Series(top_k, "chosen", "triangle", name="top k", value=f"of {found.num_candidates}, {bound}"),
+        ],
+        guides=guides,
+        ring=_beta_point(found, found.choice),
+        size=(820, 400),
+    )
     return Figure(
         "Mean reward against KL",
-        _plane(found),
-        (
-            ("after circle", "pi_beta", f"beta {found.recommended:g} is circled"),
-            ("before square", "best of N", "KL is an upper bound"),
-            ("chosen triangle", "top k", f"of {found.num_candidates}, KL is an upper bound"),
-        ),
         "Up is more reward, right is further from the SFT policy. The curve runs from no selection (left) to "
-        "taking the best candidates (beta 0). It is dashed where the effective sample size is too small: there "
+        "taking the best candidates (beta 0). It is dotted where the effective sample size is too small: there "
         "the true KL is larger. The band is the interval of the gain over the SFT policy. Points have tooltips.",
+        [chart],
     )
 
 
-def _plane(found: Diagnosis) -> str:
-    curve, start = [found.sft, *found.points], found.sft.reward.mean
-    top_k = [p for p in found.top_k if 1 < p.count < found.num_candidates]  # its ends are best-of-N's
-    heights = [start + e for p in (*curve, *found.best_of, *top_k) for e in (p.gain.low, p.gain.high)]
-    room = 0.08 * (max(heights) - min(heights)) or 1.0
-    frame = Frame((0.0, 1.03 * found.max_kl), (min(heights) - room, max(heights) + room), 820.0, 400.0)
-    kls = [p.kl.mean for p in curve]
-    line = [(p.kl.mean, p.reward.mean) for p in curve]
-    trusted = sum(p.trusted for p in curve)  # the first ones: the sample size falls with beta
-    best = [_count_mark(p, "best of N", f"N={p.count}") for p in found.best_of]
-    top, betas = _top_marks(top_k, found.num_accepted), _beta_marks(found)
-    limit = f"log n = {found.max_kl:.2f}, the largest KL measurable with n candidates"
-    parts = [
-        frame.axes("KL from the SFT policy (nats)", num_rows=7, y_label="mean reward"),
-        plane.upright(frame, found.kl_budget, f"budget {words.number(found.kl_budget)}"),
-        plane.upright(frame, found.max_kl, limit),
-        plane.band(
-            frame, kls, [start + p.gain.low for p in curve], [start + p.gain.high for p in curve], "after"
-        ),
-        plane.line(frame, line[:trusted], "after"),
-        plane.line(frame, line[max(trusted - 1, 0) :], "after weak"),
-        plane.marks(frame, best, "before", "square"),
-        plane.marks(frame, top, "chosen", "triangle"),
-        plane.marks(frame, betas, "after", "circle"),
-        labels(frame, [*betas, *best, *top], line),
-        plane.ring(frame, found.choice.kl.mean, found.choice.reward.mean),
-    ]
-    said = (
-        f"Mean reward against KL from the SFT policy: {words.number(start)} at no selection, "
-        f"{words.number(found.choice.reward.mean)} with {words.number(found.choice.kl.mean)} nats at the recommended "
-        f"beta {found.recommended:g}"
+def _beta_point(found: Diagnosis, point: BetaPoint) -> Point:
+    name, label = f"beta {point.beta:g}", f"{point.beta:g}"
+    if point is found.sft:
+        name, label = "SFT policy", ""
+    elif point.beta == found.recommended:
+        name, label = f"{name}, recommended", name
+    tooltip = (
+        f"{name}: reward {words.number(point.reward.mean)}, KL {words.number(point.kl.mean)}, "
+        f"effective sample size {words.number(point.ess.mean)}"
     )
-    return frame.wrap("".join(parts), said)
+    start = found.sft.reward.mean
+    return Point(
+        point.kl.mean, point.reward.mean, tooltip, label, start + point.gain.low, start + point.gain.high
+    )
+
+
+def _count_point(point: CountPoint, name: str, label: str) -> Point:
+    tooltip = (
+        f"{name}, {name[-1]} = {point.count}: reward {words.number(point.reward.mean)}, "
+        f"KL at most {words.number(point.kl_bound)}"
+    )
+    return Point(point.kl_bound, point.reward.mean, tooltip, label)
 
 
 def acceptance(found: Diagnosis) -> Figure:
     """Acceptance rate, distinct responses and effective sample size against beta, as shares."""
     k, n = found.num_accepted, found.num_candidates
-    series: list[Series] = [
-        ("after", "expected acceptance", "circle", lambda p: p.acceptance.mean),
-        ("chosen", f"distinct of {k} accepted", "triangle", lambda p: p.outcome.distinct.mean / k),
-        ("neutral", "effective sample size / n", "square", lambda p: p.ess.mean / n),
+    series = [
+        _by_beta(found, "expected acceptance", lambda p: p.acceptance.mean, "after", "circle"),
+        _by_beta(
+            found, f"distinct of {k} accepted", lambda p: p.outcome.distinct.mean / k, "chosen", "triangle"
+        ),
+        _by_beta(found, "effective sample size / n", lambda p: p.ess.mean / n, "neutral", "square"),
     ]
     return Figure(
         "Acceptance and diversity against beta",
-        _against_beta(found, series, 1.04, shares=True),
-        tuple(
-            (f"{style} {shape}", name, words.percent(value(found.choice)))
-            for style, name, shape, value in series
-        ),
         "Expected acceptance rate in the first pass of rejection sampling, distinct responses among those "
         "accepted, and effective sample size as a fraction of the candidates. The numbers are for the "
         "recommended beta (dashed line). An acceptance rate near 100% barely selects. Near zero, later passes "
         "accept the best candidates in order.",
+        [_against_beta(found, Axis("share", 0, 1, is_percent=True), series)],
     )
 
 
 def divergence(found: Diagnosis) -> Figure:
     """KL against beta, with the budget that beta was chosen by."""
-    top = max([found.kl_budget, *(p.kl.mean for p in found.points if p.beta > 0)])
-    series: list[Series] = [("after", "KL estimate", "circle", lambda p: p.kl.mean)]
+    series = _by_beta(
+        found, "KL estimate", lambda p: p.kl.mean, "after", "circle", lambda kl: f"{words.number(kl)} nats"
+    )
+    budget = Guide("y", found.kl_budget, f"budget {words.number(found.kl_budget)}")
     return Figure(
         "KL against beta",
-        _against_beta(found, series, 1.08 * top, budget=found.kl_budget),
-        (("after circle", "KL estimate", f"{words.number(found.choice.kl.mean)} nats"),),
         "The recommended beta is the smallest value, to two significant digits, whose KL estimate is within the "
         f"budget. The estimate cannot exceed log n = {found.max_kl:.2f} nats and levels off before it.",
+        [_against_beta(found, Axis("KL (nats)", 0), [series], budget)],
     )
 
 
-def _against_beta(
-    found: Diagnosis, series: list[Series], top: float, *, shares: bool = False, budget: float | None = None
-) -> str:
-    """Curves over beta on a log scale, from zero to `top`."""
-    points = [point for point in found.points if point.beta > 0]
-    logs = [math.log10(point.beta) for point in points] or [0.0]
-    room = 0.04 * (max(logs) - min(logs)) or 0.3
-    frame = Frame((min(logs) - room, max(logs) + room), (0.0, top))
-    word = words.percent if shares else words.number
-    body = [
-        frame.axes(
-            "beta (log scale)",
-            x_ticks=plane.log_ticks(*frame.x_range),
-            x_words=plane.powers,
-            y_words=percents if shares else plain,
-            y_label="share" if shares else "KL (nats)",
-        )
+def _by_beta(
+    found: Diagnosis,
+    name: str,
+    measure: Callable[[BetaPoint], float],
+    color: str,
+    shape: Shape,
+    word: Callable[[float], str] = words.percent,
+) -> Series:
+    """The legend has the measure of the recommended beta."""
+    points = [
+        Point(p.beta, measure(p), f"beta {p.beta:g}: {name} {word(measure(p))}")
+        for p in found.points
+        if p.beta > 0
     ]
-    if budget is not None:
-        body.append(plane.level(frame, budget, f"budget {words.number(budget)}"))
-    if found.recommended:
-        body.append(plane.upright(frame, math.log10(found.recommended), ""))
-    for style, name, shape, value in series:
-        spots = [
-            Mark(x, value(p), "", f"beta {p.beta:g}: {name} {word(value(p))}")
-            for x, p in zip(logs, points, strict=False)
-        ]
-        body.append(plane.line(frame, [(spot.x, spot.y) for spot in spots], style))
-        body.append(plane.marks(frame, spots, style, shape))
-    said = ", ".join(f"{name} {word(value(found.choice))}" for _, name, _, value in series)
-    return frame.wrap("".join(body), f"Against beta; at the recommended {found.recommended:g}: {said}")
+    return Series(points, color, shape, name=name, value=word(measure(found.choice)), line="solid")
 
 
-def _beta_marks(found: Diagnosis) -> list[Mark]:
-    """The recommended point first, so that its label has room, then the others from no selection on."""
-
-    def mark(point: BetaPoint, label: str, name: str) -> Mark:
-        tip = (
-            f"{name}: reward {words.number(point.reward.mean)}, KL {words.number(point.kl.mean)}, "
-            f"effective sample size {words.number(point.ess.mean)}"
-        )
-        return Mark(point.kl.mean, point.reward.mean, label, tip)
-
-    others = [point for point in found.points if point.beta != found.recommended]
-    named = [mark(found.choice, f"beta {found.recommended:g}", f"beta {found.recommended:g}, recommended")]
-    named += [mark(point, f"{point.beta:g}", f"beta {point.beta:g}") for point in others]
-    return [*named, mark(found.sft, "", "SFT policy")]
-
-
-def _top_marks(points: list[CountPoint], num_accepted: int) -> list[Mark]:
-    """Only the run's own k has a label: the others lie between those of best-of-N."""
-    labels = [f"k={p.count}" if p.count == num_accepted else "" for p in points]
-    return [_count_mark(p, "top k", label) for p, label in zip(points, labels, strict=True)]
-
-
-def _count_mark(point: CountPoint, name: str, label: str) -> Mark:
-    tip = (
-        f"{name}, {name[-1]} = {point.count}: reward {words.number(point.reward.mean)}, "
-        f"KL at most {words.number(point.kl_bound)}"
+def _against_beta(found: Diagnosis, y: Axis, series: list[Series], *guides: Guide) -> Chart:
+    described = ", ".join(f"{each.name} {each.value}" for each in series)
+    return Chart(
+        f"Against beta; at the recommended {found.recommended:g}: {described}",
+        Axis("beta (log scale)", scale="log"),
+        y,
+        series,
+        guides=[*guides, Guide("x", found.recommended)] if found.recommended else guides,
     )
-    return Mark(point.kl_bound, point.reward.mean, label, tip)
 
 
 def print_diagnosis(found: Diagnosis, console: Console, run: str = "RUN") -> None:

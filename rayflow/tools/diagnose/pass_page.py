@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from dataclasses import asdict
 from typing import Any
 
@@ -10,8 +9,8 @@ import numpy as np
 from rich.table import Table
 
 from rayflow.core import formatting as words
-from rayflow.report import plane
-from rayflow.report.charts import Figure, Frame, Histogram, Layer, overlaid, percents
+from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series, Shape
+from rayflow.report.histograms import Histogram, Layer, overlaid
 from rayflow.report.page import Card
 from rayflow.tools.diagnose.pass_rates import PassRates
 
@@ -83,42 +82,39 @@ def figures(rates: PassRates) -> list[Figure]:
 
 
 def _curves(rates: PassRates) -> Figure:
-    xs = [math.log2(point.k) for point in rates.points]
-    frame = Frame((-0.3, xs[-1] + 0.3), (0.0, 1.04))
-    body = [
-        frame.axes(
-            "candidates per prompt, k (log scale)",
-            x_ticks=list(range(int(xs[-1]) + 1)),
-            x_words=lambda ticks: [f"{2**tick:g}" for tick in ticks],
-            y_words=percents,
-            y_label="fraction of prompts",
-        )
-    ]
-    series = (
-        ("before", "pass@k", "square", [point.pass_at_k for point in rates.points]),
-        ("after", "right and wrong", "circle", [point.mixed for point in rates.points]),
-    )
     stored = rates.points.index(rates.stored)
-    for style, name, shape, values in series:
-        line = list(zip(xs, values, strict=True))
-        tips = [f"k = {p.k}{' (extrapolated)' * p.extrapolated}: {name}" for p in rates.points]
-        marks = [
-            plane.Mark(x, y, "", f"{tip} {words.percent(y)}") for (x, y), tip in zip(line, tips, strict=True)
+
+    def curve(name: str, values: list[float], color: str, shape: Shape) -> list[Series]:
+        points = [
+            Point(
+                each.k,
+                value,
+                f"k = {each.k}{' (extrapolated)' * each.extrapolated}: {name} {words.percent(value)}",
+            )
+            for each, value in zip(rates.points, values, strict=True)
         ]
-        body += [
-            plane.line(frame, line[: stored + 1], style),
-            plane.line(frame, line[stored:], f"{style} weak"),
-            plane.marks(frame, marks, style, shape),
+        return [
+            Series(points[: stored + 1], color, line="solid"),
+            Series(points[stored:], color, line="dotted"),
+            Series(points, color, shape, name=name, value=words.percent(values[stored])),
         ]
-    body.append(plane.upright(frame, xs[stored], ""))
+
+    powers = (2**exponent for exponent in range(rates.points[-1].k.bit_length()))
+    chart = Chart(
+        lead(rates),
+        Axis("candidates per prompt, k (log scale)", scale="log", ticks={k: str(k) for k in powers}),
+        Axis("fraction of prompts", 0, 1, is_percent=True),
+        [
+            *curve("pass@k", [each.pass_at_k for each in rates.points], "before", "square"),
+            *curve("right and wrong", [each.mixed for each in rates.points], "after", "circle"),
+        ],
+        guides=[Guide("x", rates.stored.k)],
+    )
     return Figure(
         "Benefit of more candidates",
-        frame.wrap("".join(body), lead(rates)),
-        tuple(
-            (f"{style} {shape}", name, words.percent(values[stored])) for style, name, shape, values in series
-        ),
         "Prompts with a right response, and with both a right and a wrong one. Beyond the "
-        f"{rates.num_candidates} sampled candidates (vertical line) the curves are dashed: they are extrapolated.",
+        f"{rates.num_candidates} sampled candidates (vertical line) the curves are dotted: they are extrapolated.",
+        [chart],
     )
 
 

@@ -4,6 +4,7 @@ from xml.etree import ElementTree
 
 from rayflow.refresh.history import Entry, ModelResult, Standing, TrainingResult
 from rayflow.refresh.report.service_chart import service_figure, service_states
+from rayflow.report.drawing import draw
 
 
 def night(version, served, win_rate, baseline_win_rate=None):
@@ -43,6 +44,6 @@ def test_the_chart_follows_the_model_in_service_and_not_the_nights_candidate():
         (0.7, 0.02, None),
     ]
     assert "2026-11-04, model 3: 78.0%" in "".join(
-        ElementTree.fromstring(service_figure(entries).svg).itertext()
+        ElementTree.fromstring(draw(service_figure(entries).charts[0])).itertext()
     )
     assert service_figure([after_rollback]) is None

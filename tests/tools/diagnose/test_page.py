@@ -12,7 +12,6 @@ import pytest
 from rich.console import Console
 
 from rayflow.core import formatting as words
-from rayflow.report.plane import log_ticks, powers
 from rayflow.tools.diagnose.estimate import Diagnosis, Sample, Settings, diagnose_rewards
 from rayflow.tools.diagnose.page import (
     Subject,
@@ -25,6 +24,7 @@ from rayflow.tools.diagnose.page import (
     print_diagnosis,
     write_diagnosis,
 )
+from tests.report.test_drawing import count_marks
 
 SUBJECT = Subject(
     name="demo",
@@ -119,10 +119,10 @@ def test_every_drawing_is_well_formed_and_holds_its_numbers(found):
         assert ElementTree.fromstring(drawing).get("aria-label")
         assert "nan" not in drawing.lower() and "inf" not in drawing.lower()
     plane, shares, _ = drawings
-    assert plane.count("<rect") == len(found.best_of)
-    assert plane.count("<circle class") == len(found.points) + 2  # the SFT policy, and the ring
+    assert count_marks(plane, "dots before square") == len(found.best_of)
+    assert count_marks(plane, "dots after circle") == len(found.points) + 1  # and the SFT policy
     assert f"KL at most {words.number(found.best_of[-1].kl_bound)}" in plane
-    assert shares.count("<circle class") == sum(point.beta > 0 for point in found.points)
+    assert count_marks(shares, "dots after circle") == sum(point.beta > 0 for point in found.points)
 
 
 def test_the_table_fits_a_terminal_of_eighty_characters(found):
@@ -139,7 +139,7 @@ def test_what_cannot_be_trusted_is_marked_everywhere(found):
     untrusted = [point for point in found.points if not point.trusted]
     assert untrusted and found.choice.trusted
     assert page(found, SUBJECT).html().count(" *</td>") == len(untrusted)
-    assert 'class="line after weak"' in page(found, SUBJECT).html()
+    assert 'class="line dotted after"' in page(found, SUBJECT).html()
     assert "effective sample size below 10" in printed(found)
     assert not any(
         "the effective sample size is only" in note and "sample more" in note for note in notes(found)
@@ -200,8 +200,3 @@ def test_fixed_decimals_know_no_negative_zero():
         "1,234.50",
         "–",
     ]
-
-
-def test_logarithmic_ticks_are_round_values():
-    assert powers(log_ticks(-1.35, 0.35)) == ["0.05", "0.1", "0.2", "0.5", "1", "2"]
-    assert powers(log_ticks(-3.0, 1.0)) == ["0.001", "0.01", "0.1", "1", "10"]
