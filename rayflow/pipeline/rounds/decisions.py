@@ -142,9 +142,10 @@ def next_round(config: RunConfig, history: History) -> Round:
         # It gained, and its excess is removed. The nights' cut would stall a job that has only touched the limit.
         factor = max(tuning.rate_factor, last.scale) if last.is_best else tuning.rate_factor
         usual, is_compared = config.train.target_kl, last.best_reward is not None
-        target = next_target(last, factor, usual, usual * (TARGET_GROWTH if is_compared else 1))
+        highest = usual * (TARGET_GROWTH if is_compared else 1)
+        target = next_target(last, factor, usual, highest)
         if factor >= 1:
-            target = _recovered(target, usual, results.values())
+            target = max(target, _raised_target(last, target, usual, highest, results.values()))
         return replace(round_, target_kl=target, stay_close=tuning.stay_close if history.is_auto else None)
     rate = tuning.learning_rate
     assert rate is not None
@@ -164,18 +165,25 @@ def next_round(config: RunConfig, history: History) -> Round:
     return replace(round_, learning_rate=rate if last.harm or last.scale < 1 else record.learning_rate)
 
 
-def _recovered(target: float, usual: float, results: Iterable[Result]) -> float:
-    """After a harmless round, a lowered target goes halfway back, but stays below any that was clearly too high.
+def _raised_target(
+    last: Result, target: float, usual: float, highest: float, results: Iterable[Result]
+) -> float:
+    """What a harmless round allows without a significant gain of its own: less than any target that was too high.
 
-    A broken limit or a slight fall may have other causes than the step. Without this, it would stall the job for good.
+    One round's gain is rarely significant, but the job's is. So a best round that beats the start earns the large step.
+    After any other, a lowered target goes halfway back: a broken limit or a slight fall may have had another cause.
     """
-    too_high = (
-        each.target_kl
-        for each in results
-        if each.target_kl and (each.scale < 1 or _TOO_LARGE.intersection(each.failed))
+    safe = min(
+        (
+            each.target_kl / TARGET_GROWTH
+            for each in results
+            if each.target_kl and (each.scale < 1 or _TOO_LARGE.intersection(each.failed))
+        ),
+        default=math.inf,
     )
-    safe = min([usual, *(each / TARGET_GROWTH for each in too_high)])
-    return max(target, float(f"{math.sqrt(target * safe):.3g}"))
+    if last.is_best and last.beats_start and last.target_kl:
+        return min(last.target_kl * TARGET_GROWTH, highest, safe)
+    return float(f"{math.sqrt(target * min(usual, safe)):.3g}")
 
 
 def _has_learned(history: History) -> bool:

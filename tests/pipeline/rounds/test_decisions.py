@@ -19,13 +19,15 @@ def test_one_slow_round_does_not_end_a_job_that_still_gains():
     """Each round gains a little, from 20% up to 80%, and round 3 gains nothing. Most gains are within the noise."""
     rng = np.random.default_rng(0)
 
-    def finished(gain, config=AUTO):
-        jobs = [simulate(rng, lambda number, size: gain * (number != 3), config=config) for _ in range(40)]
+    def finished(gain, config=AUTO, num_jobs=40):
+        jobs = [
+            simulate(rng, lambda number, size: gain * (number != 3), config=config) for _ in range(num_jobs)
+        ]
         assert {job.stop.reason for job in jobs} == {"no_gain"}
         return np.mean([job.accuracy >= 0.699 for job in jobs])
 
     assert finished(0.1) == 1 and finished(0.03) >= 0.95
-    assert finished(0.1, config_of(rounds={"num": "auto", "patience": 1})) < 0.5
+    assert finished(0.1, config_of(rounds={"num": "auto", "patience": 1}), num_jobs=300) < 0.5
 
 
 @pytest.mark.slow
@@ -51,6 +53,13 @@ def test_a_job_whose_first_step_is_too_large_gains_with_a_smaller_one():
     for job in jobs:
         damaged = [job.accuracies[each.start] < 0.6 for each in job.history.rounds]
         assert not any(map(all, zip(damaged, damaged[1:], damaged[2:], strict=False)))
+
+
+@pytest.mark.long
+def test_a_job_that_only_the_large_step_harms_keeps_its_gain():
+    rng = np.random.default_rng(0)
+    jobs = [simulate(rng, lambda number, size: -0.06 if size > 1.5 else 0.03, **TUNED) for _ in range(60)]
+    assert np.mean([job.accuracy > 0.7001 for job in jobs]) >= 0.9
 
 
 @pytest.mark.slow
@@ -147,6 +156,7 @@ def test_the_rate_does_not_rise_after_a_round_below_the_start():
 
 USUAL = AUTO.train.target_kl
 UNCLEAR, LOST = {"failed": ["no_gain"]}, {"failed": ["mean_loss"], "harm": "It lost."}
+GAINING = UNCLEAR | {"is_best": True, "beats_start": True}
 
 
 @pytest.mark.parametrize(
@@ -157,6 +167,10 @@ UNCLEAR, LOST = {"failed": ["no_gain"]}, {"failed": ["mean_loss"], "harm": "It l
         (1, {"is_best": True, "best_reward": None}, 1),
         (4, UNCLEAR, 2),
         (1, UNCLEAR, 1),
+        (1, UNCLEAR | {"is_best": True}, 1),
+        (4, UNCLEAR | {"beats_start": True}, 2),
+        (1, GAINING, 4),
+        (4, GAINING, 4),
         (1 / 4, UNCLEAR, 1 / 2),
         (1 / 4, {"is_best": True}, 1),
         (1, LOST, 1 / 4),
@@ -186,6 +200,11 @@ def test_harmless_rounds_raise_a_lowered_target_but_not_to_one_that_was_clearly_
         results.append(Result(target_kl=found[-1], best_reward=0.0, **outcome))
         found.append(next_round(AUTO, history_of(*results)).target_kl)
     assert found[3:] == pytest.approx([USUAL * each for each in targets], rel=0.01)
+
+
+def test_a_gain_over_the_start_does_not_bring_back_a_target_that_did_harm():
+    results = [Result(target_kl=4 * USUAL, **LOST), Result(target_kl=USUAL, best_reward=0.0, **GAINING)]
+    assert next_round(AUTO, history_of(*results)).target_kl == USUAL
 
 
 def scored(reward, **more):
