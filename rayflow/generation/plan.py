@@ -8,6 +8,7 @@ from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.pipeline.stages.role import Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
 
@@ -16,11 +17,16 @@ def build_generation_plan(config: GenerateConfig) -> Plan:
     """A repeated prompt is computed once; `output` gives its response to every row that has it."""
     compute = config.compute
     prompts = PromptStage(
-        name="prompts", source=config.sources[0], shard_size=compute.shard_size, has_all_splits=True
+        name="prompts",
+        role=Role("read"),
+        source=config.sources[0],
+        shard_size=compute.shard_size,
+        has_all_splits=True,
     )
     stream: list[Stage] = [
         SampleStage(
             name="sample",
+            role=Role("sample"),
             inputs=("prompts",),
             model=resolve_model(config.model),
             engine_options=config.sample.engine,
@@ -39,6 +45,7 @@ def build_generation_plan(config: GenerateConfig) -> Plan:
         stream.append(
             ScoreStage(
                 name="score",
+                role=Role("score"),
                 inputs=inputs,
                 reward_options=config.reward,
                 pool=compute.score,

@@ -40,6 +40,7 @@ from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageCo
 from rayflow.pipeline.stages.prompts import NUM_UNDRAWN
 from rayflow.pipeline.stages.reference import RECOMPUTED, ReferenceStage, is_recomputed
 from rayflow.pipeline.stages.score import guard_advice
+from rayflow.pipeline.stored_roles import store_roles
 from rayflow.pipeline.user_code.changes import CodeCheck, check_code, edits_since
 from rayflow.pipeline.verdict.decision import FILE as VERDICT
 from rayflow.runtime.signals import stoppable
@@ -126,6 +127,7 @@ class Pipeline:
             # Only now: a refused configuration must not replace the one that the stored stages were made from.
             store_config(plan.config)
             store_estimates(plan.config.root, needed)
+            store_roles(plan.config.root, plan.stages.values())
             code.store(plan)
             self._is_started, self._with_failures, self._account = False, [], None
             self._listed.clear()

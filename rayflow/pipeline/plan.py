@@ -15,7 +15,6 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from fnmatch import fnmatchcase
 from functools import cached_property
 from typing import Any
 
@@ -36,23 +35,9 @@ PARTS = {
     "score": ("score",),
     "select": ("select", "pair"),
     "train": ("train",),
-    "evaluate": (
-        "evaluate",
-        "verdict-*",
-        "original-verdict-*",
-        "valid-*result*",
-        "bench-*-result*",
-        "drift-sample-policy",
-        "drift-kl",
-    ),
+    "evaluate": ("evaluate",),
 }
-"""The last stages of each part, in order, as names or shell patterns."""
-
-SHARED = ("prompts", "sample-stronger", "sample", "score")
-"""Stages that a new selection, or a round without resampling, takes over as they are: see `Plan.shared`."""
-
-SOURCE_PREFIX = "sample-"
-"""With the name of a source, its stage in a run that has several."""
+"""The last stages of each part, in order. The last part also ends with every other measurement."""
 
 
 @dataclass(frozen=True)
@@ -91,8 +76,12 @@ class Plan:
 
     @property
     def shared(self) -> tuple[str, ...]:
-        """Its stages of `SHARED` and those of its sources, in order."""
-        return tuple(name for name in self.stages if name in SHARED or name.startswith(SOURCE_PREFIX))
+        """The stages that a new selection, or a round without resampling, takes over as they are, in order."""
+        return tuple(
+            name
+            for name, stage in self.stages.items()
+            if name in ("prompts", "sample", "score") or stage.role.task == "source"
+        )
 
     @cached_property
     def artifacts(self) -> dict[str, Artifact]:
@@ -337,4 +326,8 @@ def _ends(plan: Plan, part: str) -> list[str]:
 
 
 def _known(plan: Plan, part: str) -> list[str]:
-    return [name for pattern in PARTS[part] for name in plan.stages if fnmatchcase(name, pattern)]
+    if part != "evaluate":
+        return [name for name in PARTS[part] if name in plan.stages]
+    # No result reads the trained model's responses to the ordinary prompts, which the report shows.
+    roles = {name: stage.role for name, stage in plan.stages.items()}
+    return [name for name, role in roles.items() if role.task == "result" or role.side == "policy"]

@@ -17,10 +17,12 @@ from typing import Any
 import pyarrow.compute as pc
 
 from rayflow.errors import ArtifactError, ConfigError, DataError
-from rayflow.pipeline.plan import SOURCE_PREFIX, stored_stages
+from rayflow.pipeline.plan import stored_stages
 from rayflow.pipeline.result import result_run
 from rayflow.pipeline.rounds.history import round_folders
 from rayflow.pipeline.run_dir import no_job
+from rayflow.pipeline.stages.role import Role
+from rayflow.pipeline.stored_roles import read_roles
 from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.reward.serving import scorer_of
@@ -44,18 +46,6 @@ _BY_CANDIDATE = (
 """Columns with one value for each candidate, as the stages name them."""
 
 Columns = Mapping[str, Any]
-_HELD_OUT = (
-    "eval-",
-    "original-",
-    "policy-",
-    "baseline-",
-    "verdict-",
-    "compare-",
-    "kl-",
-    "side-by-side",
-    "bench-",
-)
-_SCORE = "-score-"
 
 MAX_TEXT = 300
 
@@ -107,23 +97,26 @@ def trace(folder: Place, text: str) -> dict[str, Any]:
     path = PairPath.parse(text)
     # Of a job of rounds: the result if it has the prompt, or else the latest round that has.
     runs = [result_run(folder), *reversed(round_folders(folder))]
-    folder = next(
-        (run for run in runs[:-1] if stored_stages(run) and _rows(_stages(run), path.prompt)[0]), runs[-1]
-    )
+    folder = next((run for run in runs[:-1] if stored_stages(run) and _rows(run, path.prompt)[0]), runs[-1])
     stages = _stages(folder)
-    rows, records = _rows(stages, path.prompt)
+    roles = read_roles(folder, (stage.name for stage in stages))
+    rows, records = _rows(folder, path.prompt)
     if not rows:
         raise DataError(
             f"{folder} has no prompt '{path.prompt}'. `rayflow export` writes the ids of all pairs."
         )
-    own = {name: row for name, row in rows.items() if not is_held_out(name)}
+    own = {name: row for name, row in rows.items() if not roles[name].is_held_out}
     # Indices count the candidates of all sources, which the stage "sample" holds.
-    merged = (row for name, row in own.items() if not name.startswith(SOURCE_PREFIX))
+    merged = (row for name, row in own.items() if roles[name].task != "source")
     columns = {key: value for row in merged for key, value in row.items()}
     asked = {name: row for name, row in rows.items() if name not in own}
     learned = "responses" in columns
     # Of a prompt that was learned from, an index is that of a candidate.
-    sides = None if learned and path.candidates else held_out(asked, path.prompt, path.candidates, _candidate)
+    sides = (
+        None
+        if learned and path.candidates
+        else held_out(asked, roles, path.prompt, path.candidates, _candidate)
+    )
     trained = next((a for a in stages if a.name == "train" and a.identity), None)
     validation = next((a for a in stages if a.name == "valid-prompts" and a.identity), None)
     # Only prompts that were set aside have an input stage, and training skips only those.
@@ -134,7 +127,7 @@ def trace(folder: Place, text: str) -> dict[str, Any]:
         records["train"] = _record(trained, None)
         if (verdict := read_verdict(folder)) and verdict.candidates:
             records["train"]["chosen"] = {"learning_rate": verdict.learning_rate, "scale": verdict.scale}
-    told = columns or asked.get("eval-prompts", {})
+    told = columns or next((row for name, row in asked.items() if roles[name].task == "read"), {})
     return {
         "id": text,
         "run": read_json(folder / "run.json"),
@@ -147,11 +140,13 @@ def trace(folder: Place, text: str) -> dict[str, Any]:
     }
 
 
-def _rows(stages: list[Artifact], prompt: str) -> tuple[dict[str, Any], dict[str, Any]]:
+def _rows(folder: Place, prompt: str) -> tuple[dict[str, Any], dict[str, Any]]:
     """A prompt's row in each stage that has one, and that stage's record."""
     rows, records = {}, {}
+    stages = _stages(folder)
+    roles = read_roles(folder, (stage.name for stage in stages))
     for artifact in stages:
-        if artifact.name.startswith("valid-"):
+        if roles[artifact.name].purpose == "validation":
             continue
         found = _find(artifact, prompt)
         if found is not None:
@@ -254,13 +249,9 @@ def _finite(value: Any) -> Any:
     return None if isinstance(value, float) and not math.isfinite(value) else value
 
 
-def is_held_out(stage: str) -> bool:
-    """Whether a stage's rows are answers or verdicts of an evaluation, instead of what is trained on."""
-    return stage == "evaluate" or stage.startswith(_HELD_OUT)
-
-
 def held_out(
     rows: Mapping[str, Columns],
+    roles: Mapping[str, Role],
     prompt: str,
     indices: Sequence[int],
     describe: Callable[[Columns, int], dict[str, Any]],
@@ -269,6 +260,7 @@ def held_out(
 
     Args:
         rows: the prompt's row in each stage of an evaluation, by the stage's name.
+        roles: of those stages.
         prompt: its id.
         indices: the responses to tell of; all of them if empty.
         describe: what to tell of one response of a side, from the side's columns.
@@ -280,7 +272,7 @@ def held_out(
     Raises:
         DataError: more than one response is named, or one that neither side has.
     """
-    sides = {side: _columns(rows, side) for side in ("policy", "baseline")}
+    sides = {side: _columns(rows, roles, side) for side in ("policy", "baseline")}
     totals = {side: len(columns.get("responses") or ()) for side, columns in sides.items()}
     if not any(totals.values()):
         return None
@@ -297,27 +289,19 @@ def held_out(
         }
         for side, columns in sides.items()
     }
-    return {**told, "verdicts": _verdicts(rows)}
+    return {**told, "verdicts": _verdicts(rows, roles)}
 
 
-def _columns(rows: Mapping[str, Columns], side: str) -> dict[str, Any]:
+def _columns(rows: Mapping[str, Columns], roles: Mapping[str, Role], side: str) -> dict[str, Any]:
     """A side's columns over all its stages; of several rewards the first one is `rewards`, as in the report."""
     columns: dict[str, Any] = {}
     for stage, row in rows.items():
-        if _side_of(stage) == side:
-            columns = {**row, **columns} if _SCORE in stage else {**columns, **row}
+        role = roles[stage]
+        if role.purpose == "evaluation" and role.side == side:
+            columns = {**row, **columns} if role.task == "score" else {**columns, **row}
         elif f"{side}_rewards" in row:  # a pairwise reward judges both sides at once
             columns.setdefault("rewards", row[f"{side}_rewards"])
     return columns
-
-
-def _side_of(stage: str) -> str | None:
-    """Which side's answers a stage holds: a run names it at the end of the stage's name, an evaluation before it."""
-    if stage.startswith("eval-"):
-        side = stage.rpartition("-")[2]
-        return {"policy": "policy", "sft": "baseline", "target": "baseline"}.get(side)
-    side = stage.partition("-")[0]
-    return side if side in ("policy", "baseline") else None
 
 
 def _of(candidate: dict[str, Any]) -> dict[str, Any]:
@@ -325,8 +309,8 @@ def _of(candidate: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in candidate.items() if key != "accepted_as"}
 
 
-def _verdicts(rows: Mapping[str, Columns]) -> dict[str, dict[str, float]]:
-    verdicts = {name: row for name, row in rows.items() if name == "evaluate" or name.startswith("verdict-")}
+def _verdicts(rows: Mapping[str, Columns], roles: Mapping[str, Role]) -> dict[str, dict[str, float]]:
+    verdicts = {name: row for name, row in rows.items() if roles[name] == Role("result", "evaluation")}
     return {
         name: {key: value for key, value in row.items() if isinstance(value, float)}
         for name, row in verdicts.items()

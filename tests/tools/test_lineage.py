@@ -17,6 +17,7 @@ from rayflow.core.seeds import sampling_seed
 from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.stored_roles import read_roles
 from rayflow.tools.lineage import PairPath, held_out, lineage_lines, trace
 from tests.pipeline.helpers import run_data, tables
 
@@ -122,7 +123,18 @@ def test_a_held_out_prompt_is_told_with_what_both_sides_answered(evaluated: Plan
     )
 
 
-def test_of_several_rewards_of_an_evaluation_the_first_one_is_told() -> None:
+def test_a_run_without_stored_roles_has_the_same_lineage(evaluated: Plan) -> None:
+    root = evaluated.config.root
+    assert read_roles(root, evaluated.stages) == {name: each.role for name, each in evaluated.stages.items()}
+    (answered,) = evaluated.artifacts["eval-sample-sft"].shards.read(0).to_pylist()
+    expected = trace(root, answered["prompt_id"])
+    (root / "roles.json").write_text("[corrupt")
+    assert trace(root, answered["prompt_id"]) == expected
+    (root / "roles.json").unlink()
+    assert trace(root, answered["prompt_id"]) == expected
+
+
+def test_of_several_rewards_of_an_evaluation_the_first_one_is_told(tmp_path: Path) -> None:
     rows = {
         "policy-sample": {"responses": ["a", "b"]},
         "baseline-encode": {"responses": ["c"]},
@@ -131,7 +143,10 @@ def test_of_several_rewards_of_an_evaluation_the_first_one_is_told() -> None:
         "verdict-gold": {"win_rate": 0.25, "policy_rewards": [5.0, 6.0], "baseline_rewards": [7.0]},
         "kl-sample": {"responses": ["no"]},
     }
-    told = held_out(rows, "p", (), lambda columns, i: {k: columns[k][i] for k in ("responses", "rewards")})
+    roles = read_roles(tmp_path, rows)
+    told = held_out(
+        rows, roles, "p", (), lambda columns, i: {k: columns[k][i] for k in ("responses", "rewards")}
+    )
     assert told == {
         "policy": {"0": {"responses": "a", "rewards": 1.0}, "1": {"responses": "b", "rewards": 2.0}},
         "baseline": {"0": {"responses": "c", "rewards": 7.0}},

@@ -27,7 +27,7 @@ from rayflow.models.resolve import (
 )
 from rayflow.models.vllm.architectures import unknown_architecture
 from rayflow.models.vllm.lora import adapter_arguments
-from rayflow.pipeline.plan import SOURCE_PREFIX, Plan
+from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.reencoding import same_tokens
 from rayflow.rewards.base import close_reward, missing_eos_penalty, reward_needs
 from rayflow.rewards.classifier.reward import ClassifierReward
@@ -292,11 +292,6 @@ def check_served(model: str) -> None:
 
 def _sampled(plan: Plan) -> Iterator[tuple[str, dict[str, Any]]]:
     """The local models that the plan samples from, each with the settings of its chat template."""
-    sources = plan.config.sample.resolved_sources if isinstance(plan.config, RunConfig) else ()
-    own = {
-        SOURCE_PREFIX + each.name if len(sources) > 1 else "sample": each.template_kwargs for each in sources
-    }
     for stage in plan.stages.values():
         if (used := stage.resources()) and used.work == "generate":
-            settings = plan.config.chat.template_kwargs if own.get(stage.name) is None else own[stage.name]
-            yield from ((resolve_model(model), settings or {}) for model in stage.models)
+            yield from ((resolve_model(model), used.template_kwargs or {}) for model in stage.models)

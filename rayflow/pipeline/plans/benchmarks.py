@@ -24,12 +24,13 @@ from rayflow.pipeline.stages.benchmark import (
     BenchmarkStage,
     TrainingData,
 )
+from rayflow.pipeline.stages.role import ComparedModel, Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.sources.layouts.task_range import TaskRange
 from rayflow.storage.paths import Place
 
-SIDES = ("baseline", "policy")
-ORIGINAL = "original"
+SIDES: tuple[ComparedModel, ...] = ("baseline", "policy")
+ORIGINAL: ComparedModel = "original"
 
 
 def training_source(config: RunConfig) -> PromptSource:
@@ -72,6 +73,7 @@ def _against_original(config: RunConfig, model: str) -> list[Step]:
         stages += [
             BenchmarkStage(
                 name=result_name(each.name, side),
+                role=Role("result", "benchmark", ORIGINAL),
                 options=each,
                 baseline=_side(each, ORIGINAL),
                 policy=_side(each, side),
@@ -107,7 +109,13 @@ def steps_of(
     """
     size = config.compute.shard_size
     stages: list[Stage] = [
-        BenchmarkPromptStage(name=_name(each, "prompts"), source=each.source, shard_size=size, options=each)
+        BenchmarkPromptStage(
+            name=_name(each, "prompts"),
+            role=Role("read", "benchmark"),
+            source=each.source,
+            shard_size=size,
+            options=each,
+        )
         for each in benchmarks
     ]
     for side, model in zip(SIDES, models, strict=True):
@@ -118,6 +126,7 @@ def steps_of(
         is_clean = each.name in decontaminated
         result = BenchmarkStage(
             name=result_name(each.name),
+            role=Role("result", "benchmark"),
             options=each,
             baseline=baseline,
             policy=policy,
@@ -137,10 +146,11 @@ def _side(benchmark: BenchmarkOptions, side: str) -> tuple[str, str, str]:
     return _name(benchmark, "prompts"), _name(benchmark, f"sample-{side}"), _name(benchmark, f"score-{side}")
 
 
-def _score(config: RunConfig | EvaluateConfig, benchmark: BenchmarkOptions, side: str) -> Stage:
+def _score(config: RunConfig | EvaluateConfig, benchmark: BenchmarkOptions, side: ComparedModel) -> Stage:
     prompts, sample, name = _side(benchmark, side)
     return BenchmarkScoreStage(
         name=name,
+        role=Role("score", "benchmark", side),
         inputs=(prompts, sample),
         reward_options=benchmark.reward,
         pool=config.compute.score,
@@ -149,7 +159,7 @@ def _score(config: RunConfig | EvaluateConfig, benchmark: BenchmarkOptions, side
 
 
 def _sample(
-    config: RunConfig | EvaluateConfig, benchmark: BenchmarkOptions, side: str, model: str
+    config: RunConfig | EvaluateConfig, benchmark: BenchmarkOptions, side: ComparedModel, model: str
 ) -> SampleStage:
     prompts, name, _ = _side(benchmark, side)
     engine = config.sample.engine
@@ -157,6 +167,7 @@ def _sample(
         engine = with_head_dtype(config, config.policy_engine)
     stage = SampleStage(
         name=name,
+        role=Role("sample", "benchmark", side),
         inputs=(prompts,),
         model=model,
         engine_options=_engine(engine, benchmark),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from rayflow.config import RunConfig
 from rayflow.config.evaluate import EvaluateConfig
@@ -11,6 +11,7 @@ from rayflow.engines.base import engine_needs
 from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.encode import EncodeStage
 from rayflow.pipeline.stages.evaluate import CompareStage, EvaluateStage
+from rayflow.pipeline.stages.role import ComparedModel, Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
 from rayflow.rewards.base import reward_needs
@@ -39,10 +40,13 @@ class Side:
         return self.answer.inputs[0], *(stage.name for stage in self.step)
 
 
-def target_stage(config: RunConfig | EvaluateConfig, name: str, prompts: str, model: str) -> EncodeStage:
+def target_stage(
+    config: RunConfig | EvaluateConfig, name: str, role: Role, prompts: str, model: str
+) -> EncodeStage:
     """The targets of the stage `prompts` as one side's responses, in the tokens of `model`."""
     return EncodeStage(
         name=name,
+        role=role,
         inputs=(prompts,),
         model=model,
         answers="target",
@@ -59,6 +63,7 @@ def scored_side(config: RunConfig | EvaluateConfig, reward: KindOptions, answer:
         return Side(answer, ())
     score = ScoreStage(
         name=name,
+        role=replace(answer.role, task="score"),
         inputs=(answer.inputs[0], answer.name),
         reward_options=reward,
         pool=config.compute.score,
@@ -77,14 +82,23 @@ def comparison_stages(
     compare_name: str,
 ) -> tuple[Step, EvaluateStage]:
     """The stage `compare_name`, if the reward is pairwise, and the stage `name` with each prompt's result."""
+    side: ComparedModel = "original" if baseline.answer.role.side == "original" else ""
+    role = Role("result", policy.answer.role.purpose, side)
     comparing: Step = ()
     if not policy.scoring:
         inputs = (*baseline.names, policy.answer.name)
         comparing = (
-            CompareStage(name=compare_name, inputs=inputs, reward_options=reward, pool=config.compute.label),
+            CompareStage(
+                name=compare_name,
+                role=replace(role, task="score"),
+                inputs=inputs,
+                reward_options=reward,
+                pool=config.compute.label,
+            ),
         )
     return comparing, EvaluateStage(
         name=name,
+        role=role,
         policy=policy.names,
         baseline=baseline.names,
         options=config.evaluate if isinstance(config, RunConfig) else config.interval,

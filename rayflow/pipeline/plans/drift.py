@@ -11,6 +11,7 @@ from rayflow.pipeline.stages import drift
 from rayflow.pipeline.stages.base import Step
 from rayflow.pipeline.stages.drift import BundledPromptStage, KlStage, TopLogprobsStage
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.pipeline.stages.role import Purpose, Role
 from rayflow.pipeline.stages.sample import SampleStage
 
 STAY_STAGES = ("stay-prompts", "stay-sample-start", "stay-logprobs")
@@ -32,25 +33,34 @@ def start_steps(config: RunConfig, for_training: bool = False) -> list[Step]:
     assert config.evaluate.drift is not None
     name, sample, logprobs = STAY_STAGES if for_training else drift.START_STAGES
     source, size = config.evaluate.drift.prompts, config.compute.shard_size
+    purpose: Purpose = "stay_close" if for_training else "drift"
+    role = Role("read", purpose)
     prompts: PromptStage
     if source is None:
         path = f"jobs/prompts/ordinary-{'train' if for_training else 'eval'}.jsonl"
-        prompts = BundledPromptStage(name=name, source=PromptSource(path=path, chat=False), shard_size=size)
+        prompts = BundledPromptStage(
+            name=name, role=role, source=PromptSource(path=path, chat=False), shard_size=size
+        )
     else:
         if config.train.stay_close:
             low, high = source.hash_range or (0.0, 1.0)
             half = ((low + high) / 2, high) if for_training else (low, (low + high) / 2)
             source = source.model_copy(update={"hash_range": half})
         span = (0, _MAX_STAY_PROMPTS) if for_training else None
-        prompts = PromptStage(name=name, source=source, shard_size=size, span=span)
+        prompts = PromptStage(name=name, role=role, source=source, shard_size=size, span=span)
     model = drift_start(config)
     precision: Precision | None = (
         "4bit" if for_training and _has_quantized_targets(config) else config.train.precision
     )
     distributions = TopLogprobsStage(
-        name=logprobs, inputs=(sample,), model=model, precision=precision, pool=_pool(config)
+        name=logprobs,
+        role=Role("measure", purpose, "baseline"),
+        inputs=(sample,),
+        model=model,
+        precision=precision,
+        pool=_pool(config),
     )
-    responses = _sample(config, sample, (name,), model)
+    responses = _sample(config, sample, Role("sample", purpose, "baseline"), (name,), model)
     if for_training:
         responses.seed = config.train.stay_close_seed
     return [(prompts,), (responses,), (distributions,)]
@@ -64,10 +74,13 @@ def _has_quantized_targets(config: RunConfig) -> bool:
 
 def policy_steps(config: RunConfig, model: str, made_by: tuple[str, ...] = ()) -> list[Step]:
     """A trained model's responses to the ordinary prompts, and its KL; `made_by` is the stage that trains it."""
-    sample = _sample(config, drift.POLICY_SAMPLE, (drift.PROMPTS, *made_by), model)
+    sample = _sample(
+        config, drift.POLICY_SAMPLE, Role("sample", "drift", "policy"), (drift.PROMPTS, *made_by), model
+    )
     sample.model_is_input = True
     kl = KlStage(
         name=drift.POLICY_KL,
+        role=Role("result", "drift"),
         inputs=(drift.START_SAMPLE, drift.START_LOGPROBS, *made_by),
         model=model,
         model_is_input=True,
@@ -82,12 +95,13 @@ def _pool(config: RunConfig) -> PoolOptions:
     return config.compute.sample.model_copy(update={"num_workers": 1, "in_flight": 1})
 
 
-def _sample(config: RunConfig, name: str, inputs: tuple[str, ...], model: str) -> SampleStage:
+def _sample(config: RunConfig, name: str, role: Role, inputs: tuple[str, ...], model: str) -> SampleStage:
     options, engine = config.evaluate.drift, with_head_dtype(config, config.policy_engine)
     assert options is not None
     max_tokens = min(options.max_tokens, (engine_needs(engine).max_model_len or 2**31) // 2)
     return SampleStage(
         name=name,
+        role=role,
         inputs=inputs,
         model=model,
         engine_options=engine,

@@ -33,6 +33,7 @@ from rayflow.pipeline.stages.evaluate import EvaluateStage
 from rayflow.pipeline.stages.measure import Divergent, DiversityStage, MeasureStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.reference import LogprobStage
+from rayflow.pipeline.stages.role import ComparedModel, Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.side_by_side import SideBySideStage
 from rayflow.storage.paths import Place, as_place
@@ -78,7 +79,9 @@ def _training_data(policy: SideOptions) -> TrainingData | None:
 
 def _comparison(config: EvaluateConfig, source: PromptSource) -> list[Step]:
     """Both sides on the evaluation's own prompts."""
-    prompts = PromptStage(name=PROMPTS, source=source, shard_size=config.compute.shard_size)
+    prompts = PromptStage(
+        name=PROMPTS, role=Role("read", "evaluation"), source=source, shard_size=config.compute.shard_size
+    )
     policy, baseline = _side(config, "policy"), _side(config, "baseline")
     steps: list[Step] = [(prompts,), *baseline.steps, *policy.steps]
     verdicts = {}
@@ -95,6 +98,7 @@ def _comparison(config: EvaluateConfig, source: PromptSource) -> list[Step]:
         inputs = (PROMPTS, baseline.answer.name, policy.answer.name)
         judge = SideBySideStage(
             name="side-by-side",
+            role=Role("score", "evaluation"),
             inputs=inputs,
             options=config.side_by_side,
             seed=config.seed,
@@ -103,6 +107,7 @@ def _comparison(config: EvaluateConfig, source: PromptSource) -> list[Step]:
         steps.append((judge,))
     measure = MeasureStage(
         name="measure",
+        role=Role("measure", "evaluation"),
         verdicts=verdicts,
         diversity={side.name: side.diversity for side in (policy, baseline) if side.diversity},
         divergent=divergent,
@@ -144,28 +149,31 @@ def result_model(folder: Place) -> str:
     return str(stored_model(artifact))
 
 
-def _side(config: EvaluateConfig, name: str) -> Side:
+def _side(config: EvaluateConfig, name: ComparedModel) -> Side:
     options: SideOptions = getattr(config, name)
     diversity, model = f"{name}-diversity", model_of(options, config)
+    role = Role("sample", "evaluation", name)
     if options.samples:
-        sample = _sample(config, name, model, config.sample.drawing(name))
+        sample = _sample(config, name, role, model, config.sample.drawing(name))
         if config.sample.fewest == 1:
             return Side(name, sample, ((sample,),), "")
         # More responses have more in common, so both sides are measured on equally many.
         measured = DiversityStage(
             name=diversity,
+            role=Role("measure", "evaluation", name),
             inputs=(PROMPTS, sample.name),
             pool=config.compute.transform,
             first=config.sample.fewest,
         )
         return Side(name, sample, ((sample, measured),), diversity)
     if options.target:
-        encode = target_stage(config, f"{name}-encode", PROMPTS, model)
+        encode = target_stage(config, f"{name}-encode", role, PROMPTS, model)
         return Side(name, encode, ((encode,),), "")
     assert options.responses is not None
-    given = GivenStage(name=f"{name}-responses", inputs=(PROMPTS,), source=options.responses)
+    given = GivenStage(name=f"{name}-responses", role=role, inputs=(PROMPTS,), source=options.responses)
     encode = EncodeStage(
         name=f"{name}-encode",
+        role=role,
         inputs=(PROMPTS, given.name),
         model=model,
         answers="responses",
@@ -173,7 +181,12 @@ def _side(config: EvaluateConfig, name: str) -> Side:
         chat=config.chat,
         compared=True,
     )
-    measured = DiversityStage(name=diversity, inputs=(PROMPTS, encode.name), pool=config.compute.transform)
+    measured = DiversityStage(
+        name=diversity,
+        role=Role("measure", "evaluation", name),
+        inputs=(PROMPTS, encode.name),
+        pool=config.compute.transform,
+    )
     return Side(name, encode, ((given,), (encode, measured)), diversity)
 
 
@@ -206,22 +219,31 @@ def _divergence(config: EvaluateConfig, policy: Side) -> tuple[list[Step], Diver
             max_tokens=config.sample.max_tokens,
             stop=config.sample.stop,
         )
-        steps.append((_sample(config, "kl", model, plain),))
+        steps.append((_sample(config, "kl", Role("sample", "evaluation"), model, plain),))
     for name, scorer in (("kl-policy", model), ("kl-sft", resolve_model(config.model))):
         pool = config.compute.reference_pool
         steps.append(
             (
                 LogprobStage(
-                    name=name, inputs=(sampled,), model=scorer, options=config.kl, pool=pool, sampler=model
+                    name=name,
+                    role=Role("measure", "evaluation"),
+                    inputs=(sampled,),
+                    model=scorer,
+                    options=config.kl,
+                    pool=pool,
+                    sampler=model,
                 ),
             )
         )
     return steps, Divergent(sampled, "kl-policy", "kl-sft")
 
 
-def _sample(config: EvaluateConfig, side: str, model: str, sampling: SamplingOptions) -> SampleStage:
+def _sample(
+    config: EvaluateConfig, side: str, role: Role, model: str, sampling: SamplingOptions
+) -> SampleStage:
     return SampleStage(
         name=f"{side}-sample",
+        role=role,
         inputs=(PROMPTS,),
         model=model,
         engine_options=config.sample.engine,

@@ -18,6 +18,7 @@ from rayflow.pipeline.plans.samplers import sampling_seed_of, with_head_dtype
 from rayflow.pipeline.plans.trainer_nodes import on_trainer_nodes
 from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.pipeline.stages.role import Purpose, Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.set_aside import SetAsideStage
 from rayflow.pipeline.stages.validation import validation_sampling
@@ -38,7 +39,9 @@ def candidate_steps(config: RunConfig, model: str) -> list[Step]:
     if not config.train.validates:
         return on_trainer_nodes(config.compute, drift)
     reward, sampling = config.rewards[0], validation_sampling(config)
-    answer = _sample(config, "valid-sample-policy", (VALIDATION,), model, sampling, "policy")
+    answer = _sample(
+        config, "valid-sample-policy", (VALIDATION,), model, sampling, Role("sample", "validation", "policy")
+    )
     answer.model_is_input = True
     policy = scored_side(config, reward, answer, "valid-score-policy")
     *comparing, result = comparison_steps(
@@ -63,10 +66,14 @@ def evaluation_steps(config: RunConfig, trained: str) -> list[Step]:
     assert config.prompts.evaluation is not None and config.reward is not None
     sampling, reward = config.evaluate.sampling(config.sample), config.reward
     prompts = PromptStage(
-        name=EVALUATION, source=config.prompts.evaluation, shard_size=config.compute.shard_size
+        name=EVALUATION,
+        role=Role("read", "evaluation"),
+        source=config.prompts.evaluation,
+        shard_size=config.compute.shard_size,
     )
-    baseline = _baseline(config, reward, "eval", config.evaluate.baseline, sampling)
-    answer = _sample(config, "eval-sample-policy", (EVALUATION, "train"), trained, sampling, "policy")
+    baseline = _baseline(config, reward, "evaluation", config.evaluate.baseline, sampling)
+    role = Role("sample", "evaluation", "policy")
+    answer = _sample(config, "eval-sample-policy", (EVALUATION, "train"), trained, sampling, role)
     answer.logprobs = float(isinstance(reward, GoldOptions))  # for the report's accuracy by confidence
     policy = scored_side(config, reward, answer, "eval-score-policy")
     comparing, result = comparison_stages(config, reward, baseline, policy, "evaluate", "eval-compare")
@@ -90,7 +97,8 @@ def _against_original(
     if config.evaluate.original_model is None:
         return []
     model, reward = resolve_model(config.evaluate.original_model), config.rewards[0]
-    answer = _sample(config, "original-sample", (EVALUATION,), model, sampling, "baseline")
+    role = Role("sample", "evaluation", "original")
+    answer = _sample(config, "original-sample", (EVALUATION,), model, sampling, role)
     original = scored_side(config, reward, answer, "original-score")
     steps = [original.step]
     for name, side in (("baseline", baseline), ("policy", policy)):
@@ -104,10 +112,10 @@ def _validated(config: RunConfig, model: str, side: str, result: str) -> list[St
     """`side` and `result` are for the names of the model's stages. The start's stages are those of "trained"."""
     assert config.evaluate.validation is not None and config.reward is not None
     sampling = config.evaluate.sampling(config.sample, config.evaluate.validation.num_samples)
-    start = _sample(
-        config, "valid-sample-start", (VALIDATION,), _baseline_model(config), sampling, "baseline"
-    )
-    answer = _sample(config, f"valid-sample-{side}", (VALIDATION, "train"), model, sampling, "policy")
+    role = Role("sample", "validation", "baseline")
+    start = _sample(config, "valid-sample-start", (VALIDATION,), _baseline_model(config), sampling, role)
+    role = Role("sample", "validation", "policy")
+    answer = _sample(config, f"valid-sample-{side}", (VALIDATION, "train"), model, sampling, role)
     steps: list[Step] = []
     for name, reward in {"": config.reward, **config.evaluate.rewards}.items():
         suffix = f"-{name}" if name else ""
@@ -123,28 +131,32 @@ def _validated(config: RunConfig, model: str, side: str, result: str) -> list[St
 
 def _validation_prompts(config: RunConfig) -> Stage:
     source, size, options = config.prompts.validation, config.compute.shard_size, config.evaluate.validation
+    role = Role("read", "validation")
     if source is None:
         rule = config.prompts.train.split_rule
-        return SetAsideStage(name=VALIDATION, inputs=("prompts",), shard_size=size, split_rule=rule)
+        return SetAsideStage(
+            name=VALIDATION, role=role, inputs=("prompts",), shard_size=size, split_rule=rule
+        )
     span = None if options is None else (0, options.num_prompts)
-    return PromptStage(name=VALIDATION, source=source, shard_size=size, span=span)
+    return PromptStage(name=VALIDATION, role=role, source=source, shard_size=size, span=span)
 
 
 def _search_baseline(config: RunConfig) -> Side:
     assert config.train.choose is not None
     kind = config.train.choose.baseline
-    return _baseline(config, config.rewards[0], "valid", kind, validation_sampling(config))
+    return _baseline(config, config.rewards[0], "validation", kind, validation_sampling(config))
 
 
 def _baseline(
-    config: RunConfig, reward: KindOptions, part: str, kind: str, sampling: SamplingOptions
+    config: RunConfig, reward: KindOptions, purpose: Purpose, kind: str, sampling: SamplingOptions
 ) -> Side:
-    """On the prompts of `part`: the responses of the baseline model, or the prompts' targets."""
+    """On the prompts of `purpose`: the responses of the baseline model, or the prompts' targets."""
+    part, role = "eval" if purpose == "evaluation" else "valid", Role("sample", purpose, "baseline")
     prompts, model = f"{part}-prompts", _baseline_model(config)
     if kind == "target":
-        answer: Stage = target_stage(config, f"{part}-encode-target", prompts, model)
+        answer: Stage = target_stage(config, f"{part}-encode-target", role, prompts, model)
     else:
-        answer = _sample(config, f"{part}-sample-sft", (prompts,), model, sampling, "baseline")
+        answer = _sample(config, f"{part}-sample-sft", (prompts,), model, sampling, role)
     return scored_side(config, reward, answer, f"{part}-score-{kind}")
 
 
@@ -153,10 +165,11 @@ def _baseline_model(config: RunConfig) -> str:
 
 
 def _sample(
-    config: RunConfig, name: str, inputs: tuple[str, ...], model: str, sampling: SamplingOptions, side: str
+    config: RunConfig, name: str, inputs: tuple[str, ...], model: str, sampling: SamplingOptions, role: Role
 ) -> SampleStage:
     return SampleStage(
         name=name,
+        role=role,
         inputs=inputs,
         model=model,
         engine_options=with_head_dtype(config, config.policy_engine),
@@ -164,7 +177,7 @@ def _sample(
         seed=sampling_seed_of(config) if config.evaluate.seed is None else config.evaluate.seed,
         pool=config.compute.sample,
         model_is_input="train" in inputs,
-        side=side,
+        side="policy" if role.side == "policy" else "baseline",
         logprobs=0.0,
         chat=config.chat,
     )

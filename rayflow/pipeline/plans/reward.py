@@ -21,6 +21,7 @@ from rayflow.pipeline.stages.reward_model import (
     RankerEncodeStage,
     RankerTrainStage,
 )
+from rayflow.pipeline.stages.role import Role
 from rayflow.pipeline.stages.train import TrainStage
 
 
@@ -31,13 +32,18 @@ def build_reward_plan(config: RewardConfig) -> Plan:
     trained = str(Plan(config, first).artifacts["train"].folder / "model")
     judge = JudgeStage(
         name="eval-judge",
+        role=Role("score", "evaluation"),
         inputs=("eval-prompts", "train"),
         model=trained,
         reward_options=resolve("reward", config.kind).Config(model=trained),
         pool=config.compute.score,
     )
     quality = QualityStage(
-        name="evaluate", inputs=("eval-prompts", "eval-judge"), options=config.evaluate, seed=config.seed
+        name="evaluate",
+        role=Role("result", "evaluation"),
+        inputs=("eval-prompts", "eval-judge"),
+        options=config.evaluate,
+        seed=config.seed,
     )
     return Plan(config, (*first, (judge,), (quality,)))
 
@@ -45,6 +51,7 @@ def build_reward_plan(config: RewardConfig) -> Plan:
 def _rows(config: RewardConfig) -> PreferenceStage:
     return PreferenceStage(
         name="prompts",
+        role=Role("read"),
         source=config.data.train,
         shard_size=config.compute.shard_size,
         held_out=_held_out(config),
@@ -55,9 +62,10 @@ def _rows(config: RewardConfig) -> PreferenceStage:
 
 def _held_out_rows(config: RewardConfig) -> PreferenceStage:
     """Read before anything is trained, so that a file without a usable pair is noticed in time."""
+    rows = replace(_rows(config), name="eval-prompts", role=Role("read", "evaluation"))
     if config.data.evaluation is not None:
-        return replace(_rows(config), name="eval-prompts", source=config.data.evaluation, held_out=None)
-    return replace(_rows(config), name="eval-prompts", keep_held_out=True)
+        return replace(rows, source=config.data.evaluation, held_out=None)
+    return replace(rows, keep_held_out=True)
 
 
 def stages_with_new_data(plan: Plan) -> list[str]:
@@ -105,6 +113,7 @@ def _ranker(config: RewardConfig) -> tuple[Stage, Stage]:
 def _training(config: RewardConfig, model: str) -> dict[str, object]:
     return {
         "name": "train",
+        "role": Role("train"),
         "groups": ("encode",),
         "model": model,
         "options": config.train,

@@ -38,6 +38,7 @@ from rayflow.pipeline.stages.pair import PairStage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.reference import ReferenceStage
 from rayflow.pipeline.stages.resample import ResampleStage, RescoreStage
+from rayflow.pipeline.stages.role import Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import GivenScoreStage, ScoreStage
 from rayflow.pipeline.stages.search import SearchStage
@@ -105,6 +106,7 @@ def _training(config: RunConfig, groups: tuple[str, ...]) -> list[Step]:
     steps += start_steps(config, for_training=True) if options.stay_close else []
     common: dict[str, Any] = {
         "name": "train",
+        "role": Role("train"),
         "groups": groups,
         "model": model,
         "options": options,
@@ -161,6 +163,7 @@ def _reference(config: RunConfig, method: Method) -> ReferenceStage:
 def _prompts(config: RunConfig, record: type[Prompt]) -> PromptStage:
     rows: dict[str, Any] = {
         "name": "prompts",
+        "role": Role("read"),
         "source": training_source(config),
         "shard_size": config.compute.shard_size,
         "writes": record,
@@ -193,6 +196,7 @@ def _given(config: RunConfig, model: str, method: Method) -> list[tuple[Stage, .
     answers_at = ("prompts", "encode") if config.chat.thoughts else ("prompts",)
     score = GivenScoreStage(
         name="score",
+        role=Role("score"),
         inputs=answers_at,
         reward_options=config.reward,
         pool=config.compute.score,
@@ -218,10 +222,13 @@ def _sampled(config: RunConfig, method: Method) -> list[tuple[Stage, ...]]:
     first = (sample, *scoring)
     waited: list[tuple[Stage, ...]] = []
     if method.needs_range:
-        waited.append((RangeStage(name="range", inputs=("score",), by_task=method.by_task),))
+        waited.append(
+            (RangeStage(name="range", role=Role("select"), inputs=("score",), by_task=method.by_task),)
+        )
     if method.needs_beta:
         beta = BetaStage(
             name="beta",
+            role=Role("select"),
             inputs=("score",),
             target=config.select.beta,
             by_task=method.by_task,
@@ -247,6 +254,7 @@ def _episodes(config: RunConfig, method: Method) -> list[Stage]:
     compute, model = config.compute, resolve_model(config.model)
     sample = EpisodeStage(
         name="sample",
+        role=Role("sample"),
         inputs=("prompts",),
         model=model,
         answers="responses",
@@ -254,10 +262,13 @@ def _episodes(config: RunConfig, method: Method) -> list[Stage]:
         chat=config.chat,
         thoughts=config.sample.thoughts,
     )
-    score: Stage = ColumnScoreStage(name="score", inputs=("sample",), pool=compute.transform)
+    score: Stage = ColumnScoreStage(
+        name="score", role=Role("score"), inputs=("sample",), pool=compute.transform
+    )
     if config.reward is not None:
         score = EpisodeScoreStage(
             name="score",
+            role=Role("score"),
             inputs=("prompts", "sample"),
             reward_options=config.reward,
             pool=compute.score,
@@ -292,6 +303,7 @@ def _further_draw(
     groups, rewards = ("sample", "score") if draw == 1 else (f"resample-{draw - 1}", f"rescore-{draw - 1}")
     again = ResampleStage(
         name=f"resample-{draw}",
+        role=Role("sample"),
         inputs=("prompts", groups, rewards),
         model=sample.model,
         engine_options=sample.engine_options,
@@ -310,6 +322,7 @@ def _further_draw(
     inputs = ("prompts", rewards, again.name)
     return again, RescoreStage(
         name=f"rescore-{draw}",
+        role=Role("score"),
         inputs=inputs,
         reward_options=config.reward,
         pool=config.compute.score,
@@ -330,6 +343,7 @@ def _select(config: RunConfig, method: Method, measured: Plan | None) -> SelectS
         inputs, pool = ("prompts", *stored), compute.label
         return JudgedSelectStage(
             name="select",
+            role=Role("select"),
             inputs=inputs,
             options=config.select,
             ranker=config.reward,
@@ -341,6 +355,7 @@ def _select(config: RunConfig, method: Method, measured: Plan | None) -> SelectS
     measures = None if measured is None else list(measured.stages)[-1]
     return SelectStage(
         name="select",
+        role=Role("select"),
         inputs=stored,
         options=config.select,
         seed=config.seed,
@@ -373,6 +388,7 @@ def _pair(config: RunConfig, method: Method) -> PairStage:
     keeps_ties = getattr(config.pair, "ties", None) == "random" and method.is_scored and ranker is None
     return PairStage(
         name="pair",
+        role=Role("select"),
         inputs=inputs,
         options=config.pair,
         seed=config.seed,
@@ -391,6 +407,7 @@ def score_stage(config: RunConfig, name: str, inputs: tuple[str, ...]) -> ScoreS
     assert config.reward is not None
     return ScoreStage(
         name=name,
+        role=Role("score"),
         inputs=inputs,
         reward_options=config.reward,
         pool=config.compute.score,

@@ -10,9 +10,9 @@ from rayflow.config.sample import Source, origin_of
 from rayflow.core.options import KindOptions
 from rayflow.engines.base import endpoint_model, engine_needs
 from rayflow.models.resolve import resolve_model
-from rayflow.pipeline.plan import SOURCE_PREFIX
 from rayflow.pipeline.stages.base import ShardStage
 from rayflow.pipeline.stages.merge import MergeStage
+from rayflow.pipeline.stages.role import Role
 from rayflow.pipeline.stages.sample import Origin, SampleStage, WeakerSampleStage
 
 
@@ -22,10 +22,11 @@ def training_samplers(config: RunConfig) -> list[ShardStage]:
     if not sources:
         return _of_models(config)
     if len(sources) == 1:
-        return [_of_source(config, sources[0], "sample")]
-    stages = [_of_source(config, source, SOURCE_PREFIX + source.name) for source in sources]
+        return [_of_source(config, sources[0], "sample", Role("sample"))]
+    stages = [_of_source(config, source, f"sample-{source.name}", Role("source")) for source in sources]
     merge = MergeStage(
         name="sample",
+        role=Role("sample"),
         inputs=tuple(stage.name for stage in stages),
         pool=config.compute.transform,
         seed=sampling_seed_of(config),
@@ -41,12 +42,13 @@ def sampling_seed_of(config: RunConfig) -> int:
     return config.seed if config.sample.seed is None else config.sample.seed
 
 
-def _of_source(config: RunConfig, source: Source, name: str) -> SampleStage:
+def _of_source(config: RunConfig, source: Source, name: str, role: Role) -> SampleStage:
     policy, chat = resolve_model(config.model), config.chat
     if source.template_kwargs is not None:
         chat = chat.model_copy(update={"template_kwargs": source.template_kwargs})
     return SampleStage(
         name=name,
+        role=role,
         inputs=("prompts",),
         model=endpoint_model(source.engine) if source.is_endpoint else resolve_model(source.model or policy),
         engine_options=source.engine,
@@ -95,12 +97,22 @@ def _of_models(config: RunConfig) -> list[ShardStage]:
 
     if sample.weaker_model is None:
         other = None if model == policy else origin(origin_of(model))
-        return [SampleStage(name="sample", inputs=("prompts",), model=model, origin=other, **common)]
+        return [
+            SampleStage(
+                name="sample", role=Role("sample"), inputs=("prompts",), model=model, origin=other, **common
+            )
+        ]
     stronger = SampleStage(
-        name="sample-stronger", inputs=("prompts",), model=model, origin=origin("stronger"), **common
+        name="sample-stronger",
+        role=Role("source"),
+        inputs=("prompts",),
+        model=model,
+        origin=origin("stronger"),
+        **common,
     )
     weaker = WeakerSampleStage(
         name="sample",
+        role=Role("sample"),
         inputs=("prompts", stronger.name),
         model=resolve_model(sample.weaker_model),
         origin=origin("weaker"),

@@ -32,6 +32,7 @@ from rayflow.endpoints.scope import Account, charged_to
 from rayflow.engines.base import EngineNeeds
 from rayflow.errors import RayflowError, StageError
 from rayflow.models.fused_layers import FusedLayers, set_fused_layers
+from rayflow.pipeline.stages.role import Role
 from rayflow.redaction import hide, redact_exception
 from rayflow.runtime.activity import counted_shard
 from rayflow.runtime.waiting import cancellable
@@ -48,6 +49,7 @@ class Stage(ABC):
 
     Attributes:
         name: unique in the run; names its folder.
+        role: what it is for. Code decides by the role, and never by a part of the name.
         inputs: stages whose columns it reads, the one that decides the rows and their order last.
         pool: how many workers, and what each needs; None for one that runs where the command does.
         models: model folders whose content belongs to the fingerprint.
@@ -58,6 +60,7 @@ class Stage(ABC):
     """
 
     name: str
+    role: Role = Role()
     inputs: tuple[str, ...] = ()
     pool: PoolOptions | None = None
 
@@ -134,7 +137,7 @@ class Resources:
         precision: of their weights in a forward pass; "auto" is as they are stored.
         accepted_only: whether a forward pass reads the accepted responses, and not all candidates.
         alternative: a way to do without the models, for the message where they do not fit.
-        engine: of a stage that generates.
+        engine, template_kwargs: of a stage that generates.
         num_generated, num_stored: responses to a prompt that it generates, and that it stores.
         max_tokens: the limit of each of them.
         training: of a stage that trains.
@@ -146,6 +149,7 @@ class Resources:
     accepted_only: bool = False
     alternative: str = ""
     engine: EngineNeeds = EngineNeeds()
+    template_kwargs: dict[str, Any] | None = None
     num_generated: int = 0
     num_stored: int = 0
     max_tokens: int = 0

@@ -215,6 +215,7 @@ class SampleStage(ShardStage):
             "generate",
             models,
             engine=engine,
+            template_kwargs=self.chat.template_kwargs,
             num_generated=n,
             num_stored=n,
             max_tokens=self.sampling.max_tokens,

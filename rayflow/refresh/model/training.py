@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import cached_property
@@ -31,6 +30,7 @@ from rayflow.pipeline.rounds.configs import round_config, starting_at
 from rayflow.pipeline.rounds.history import read_history, round_folders
 from rayflow.pipeline.run_dir import stored_config
 from rayflow.pipeline.stages.drift import START_STAGES
+from rayflow.pipeline.stages.role import Role
 from rayflow.pipeline.token_count import computed_tokens
 from rayflow.pipeline.user_code.changes import CurrentCode
 from rayflow.pipeline.verdict.record import read_verdict
@@ -51,7 +51,11 @@ from rayflow.storage.files import numbers
 from rayflow.storage.paths import Place, delete, delete_remains, new_folder
 from rayflow.training.options import ADAPTIVE, MAY_BE_WANTED
 
-_OF_UNCHANGED_MODEL = re.compile(r"bench-.+-(prompts|sample-baseline|sample-original)")
+_OF_UNCHANGED_MODEL = (
+    Role("read", "benchmark"),
+    Role("sample", "benchmark", "baseline"),
+    Role("sample", "benchmark", "original"),
+)
 
 
 class Training:
@@ -154,7 +158,7 @@ class Training:
         for version in sorted(numbers(self._folder.models), reverse=True)[:2]:
             if version < self._version and not is_run_gone(self._folder, version):
                 shelf.add(training_run(self._folder, version))
-        benchmarks = [name for name in plan.stages if _OF_UNCHANGED_MODEL.fullmatch(name)]
+        benchmarks = [name for name, stage in plan.stages.items() if stage.role in _OF_UNCHANGED_MODEL]
         shelf.fill(plan, (*START_STAGES, "eval-prompts", "eval-sample-sft", "original-sample", *benchmarks))
 
     def result(self, options: PromoteOptions | None) -> ModelResult:
