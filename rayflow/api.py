@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     import numpy as np
     import pyarrow as pa
     from numpy.typing import ArrayLike
-    from rich.console import Console
 
     from rayflow.config import JobConfig
 
@@ -70,9 +69,9 @@ def run(
     from rayflow.config import RunConfig
     from rayflow.pipeline.result import keeps_start, result_run
 
-    with _working(quiet) as console:
+    with _working(quiet):
         settings = _settings(config, overrides, RunConfig)
-        job.run(settings, console, force, dry_run, only, until, retry_failed)
+        job.run(settings, force, dry_run, only, until, retry_failed)
         # Programs with a fixed number of rounds look for the stages in `Run.folder`.
         is_whole = settings.rounds.num == "auto" or keeps_start(settings.root)
         return Run(settings.root if is_whole else result_run(settings.root))
@@ -107,7 +106,7 @@ def evaluate(
     from rayflow.errors import ConfigError
     from rayflow.pipeline.plans.evaluation import evaluation_config
 
-    with _working(quiet) as console:
+    with _working(quiet):
         if isinstance(config, Mapping):
             settings = _settings(config, overrides, EvaluateConfig)
         elif not (place := typed_place(config)).is_dir() and schema_of(place) is RunConfig:
@@ -116,7 +115,7 @@ def evaluate(
             )
         else:
             settings = evaluation_config(place, as_overrides(overrides))
-        job.run_other(settings, console, force, dry_run, retry_failed)
+        job.run_other(settings, force, dry_run, retry_failed)
         return Run(settings.root)
 
 
@@ -144,9 +143,9 @@ def train_reward(
     from rayflow import job
     from rayflow.config.reward import RewardConfig
 
-    with _working(quiet) as console:
+    with _working(quiet):
         settings = _settings(config, overrides, RewardConfig)
-        job.run_other(settings, console, force, dry_run, retry_failed)
+        job.run_other(settings, force, dry_run, retry_failed)
         return Run(settings.root)
 
 
@@ -238,8 +237,8 @@ class Run:
         begun = self.folder.glob("[0-9][0-9]-*/stage.json")
         is_unfinished = not all(path.with_name("manifest.json").is_file() for path in begun)
         if is_unfinished or not page.exists() or page.stat().st_mtime < max(changed, default=0):
-            with _working(quiet=True) as console:
-                job.write_report(self.folder, console)
+            with _working(quiet=True):
+                job.write_report(self.folder)
         return page
 
     def pairs(self, columns: Sequence[str] | None = None) -> pa.Table:
@@ -342,8 +341,8 @@ class Run:
 
         given = {"select.beta": beta, "select.num_accepted": num_accepted, "pair.kind": pairing}
         changes = as_overrides({key: value for key, value in given.items() if value is not None})
-        with _working(quiet) as console:
-            return Run(job.reselect(self.folder, [*changes, *as_overrides(overrides)], name, console))
+        with _working(quiet):
+            return Run(job.reselect(self.folder, [*changes, *as_overrides(overrides)], name))
 
 
 def rejection_sample(
@@ -434,8 +433,8 @@ def _settings(
 
 
 @contextmanager
-def _working(quiet: bool) -> Iterator[Console]:
-    """What work needs in a script and a notebook alike, and a console for the person who waits."""
+def _working(quiet: bool) -> Iterator[None]:
+    """What work needs in a script and a notebook alike, and a terminal that prints the job's events."""
     from rich.console import Console
 
     from rayflow.core.registry import look_in_current_folder
@@ -443,6 +442,7 @@ def _working(quiet: bool) -> Iterator[Console]:
     from rayflow.runtime.hidden_packages import hide_broken_packages
     from rayflow.runtime.main_memory import request_huge_pages
     from rayflow.runtime.threads import event_loop_hidden
+    from rayflow.terminal.listener import printing_to
 
     hide_broken_packages()
     request_huge_pages()
@@ -450,8 +450,9 @@ def _working(quiet: bool) -> Iterator[Console]:
     # Plain lines are what every notebook shows and stores. Rich's bars need widgets there, or a cursor that moves,
     # which a notebook's output only claims to have.
     terminal = False if Console().is_jupyter else None
-    with event_loop_hidden(), redacted_output():
-        yield Console(highlight=False, quiet=quiet, force_jupyter=False, force_terminal=terminal)
+    output = Console(highlight=False, quiet=quiet, force_jupyter=False, force_terminal=terminal)
+    with event_loop_hidden(), redacted_output(), printing_to(output):
+        yield
 
 
 def _whole(tables: Iterator[pa.Table]) -> pa.Table:

@@ -6,10 +6,8 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
-from rich.console import Console
-
 from rayflow.config import RunConfig
-from rayflow.core.formatting import verbatim
+from rayflow.core.events import inform, listening
 from rayflow.errors import (
     BudgetError,
     BusyError,
@@ -20,7 +18,6 @@ from rayflow.errors import (
 )
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan, stages_of_parts
-from rayflow.pipeline.progress.listing import RoundListing
 from rayflow.pipeline.progress.monitor import stopwatch
 from rayflow.pipeline.residency import MakeRunner
 from rayflow.pipeline.result import result_note
@@ -67,13 +64,11 @@ class RoundLoop:
     """
 
     job: JobDir
-    console: Console
     runner: MakeRunner
     held_gpus: float = 0.0
     only: str | None = None
     until: str | None = None
     retry_failed: bool = False
-    listing: type[RoundListing] = RoundListing
 
     def run(self) -> None:
         """Run rounds until there is a reason to stop, and evaluate the best one.
@@ -109,26 +104,26 @@ class RoundLoop:
                 if job.history.is_rejudging:
                     self._judge_again()
                 for number in job.history.results:
-                    self._say(round_line(job.root, job.history, number))
+                    inform(round_line(job.root, job.history, number))
                 delete_unused(job.root, job.history)
                 yield
         except (KeyboardInterrupt, RayflowError) as error:
             if job.history.rounds and not isinstance(error, BusyError):
                 write_rounds_report(job.root)
             if isinstance(error, KeyboardInterrupt | StageError) and (note := result_note(job.root)):
-                self._say(f"The job stopped early, and its result is usable. {note}")
+                inform(f"The job stopped early, and its result is usable. {note}")
             raise
 
     def _judge_again(self) -> None:
         """The new reward scores each finished round's stored responses, and the rounds are compared again in order."""
         job, history = self.job, self.job.history
-        self._say("The reward has changed. It judges the finished rounds again.")
+        inform("The reward has changed. It judges the finished rounds again.")
         for number, before in history.results.items():
             set_aside_scores(job.plan(number, evaluated=True))
             plan, result = job.plan(number), before
             if not before.untrained:
-                round_ = _Round(plan, plan.stages, Tracking(plan, self.console))
-                score_again(plan, self.runner(plan.config), self.console)
+                round_ = _Round(plan, plan.stages, Tracking(plan))
+                score_again(plan, self.runner(plan.config))
                 if not (is_lost := has_lost_model(plan.config.root)):
                     self._report(round_)
                 earlier = replace(history, rounds=history.rounds[: number - 1])
@@ -166,9 +161,7 @@ class RoundLoop:
         is_last = part is not None and bool(plan.left())
         with stopwatch(plan.config.root / SECONDS) as seconds:
             write_rounds_report(self.job.root)
-            yield _Round(
-                plan, plan.stages if part is None else part, Tracking(plan, self.console), seconds, is_last
-            )
+            yield _Round(plan, plan.stages if part is None else part, Tracking(plan), seconds, is_last)
 
     def _sample_and_train(self, round_: _Round) -> None:
         """Drift comes next, so that a model is scaled back before anything else is spent on it."""
@@ -177,9 +170,7 @@ class RoundLoop:
         measuring = set(plan.dependents(["train"])) - {"train", POLICY_KL}
         stages = [name for name in round_.wanted if name not in measuring]
         self._run(round_, stages, self._budget.checker(plan, round_.seconds))
-        while not self.job.history.continues_harm and scale_back(
-            plan, self.runner(plan.config), self.console
-        ):
+        while not self.job.history.continues_harm and scale_back(plan, self.runner(plan.config)):
             self._run(round_, [POLICY_KL])
 
     def _measure(self, round_: _Round) -> Result | None:
@@ -228,7 +219,7 @@ class RoundLoop:
         _show_judgement(plan)
         delete_unused(job.root, history)
         left = "" if self._why_stop() else self._budget.time_left()
-        self._say(f"{round_line(job.root, history, number)} {left}")
+        inform(f"{round_line(job.root, history, number)} {left}".strip())
 
     def _give_verdict(self, stop: Stop) -> None:
         """Under `auto`, this is the only use of the evaluation prompts."""
@@ -242,9 +233,9 @@ class RoundLoop:
             if (self.only or self.until) not in (None, "evaluate"):
                 return
             plan = job.evaluated_plan(number)
-            round_ = _Round(plan, plan.stages, Tracking(plan, self.console))
+            round_ = _Round(plan, plan.stages, Tracking(plan))
             if plan.left() or self.retry_failed:
-                self._say(f"Evaluating round {number}.")
+                inform(f"Evaluating round {number}.")
                 write_rounds_report(job.root)
                 # A recovered training row would restart a training that later rounds have continued.
                 self._run(round_, set(plan.stages) - set(job.plan(number).stages))
@@ -254,24 +245,15 @@ class RoundLoop:
 
     def _run(self, round_: _Round, stages: Collection[str], check: Callable[[], None] = lambda: None) -> None:
         plan = round_.plan
-        pipeline = Pipeline(
-            plan,
-            self.runner(plan.config),
-            self.console,
-            round_.tracking.step,
-            listing=self.listing,
-            check_budget=check,
-        )
+        pipeline = Pipeline(plan, self.runner(plan.config), is_summarized=True, check_budget=check)
         is_quiet, self._has_described = self._has_described, True
-        pipeline.run((), stages, self.retry_failed, self.job.shared(plan), quiet=is_quiet)
+        with listening(round_.tracking.listen):
+            pipeline.run((), stages, self.retry_failed, self.job.shared(plan), quiet=is_quiet)
 
     def _report(self, round_: _Round) -> None:
         """The report brings the model's card and prompt format, so a model is usable once its round is recorded."""
         run_report.report(round_.plan)
         round_.tracking.finish()
-
-    def _say(self, line: str) -> None:
-        self.console.print(verbatim(line.strip()), soft_wrap=True, highlight=False)
 
 
 def _show_judgement(plan: Plan) -> None:

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from rich.console import Console
 
 from rayflow.cluster.package import pack
 from rayflow.config import RunConfig, load_config, override
@@ -132,7 +131,7 @@ def test_a_stored_run_keeps_what_an_earlier_version_read(file: Path, tmp_path: P
         assert (opened.root, opened.sample, opened.chat) == (folder, earlier.sample, earlier.chat)
     settings = [r"sample.stop=\n", "sample.engine.extra.x=1e-5", "chat.template_kwargs.a='false'"]
     today = load_config(file, settings)
-    assert today != earlier and keep_defaults(today, Console(quiet=True)) == earlier
+    assert today != earlier and keep_defaults(today) == earlier
     changed = load_config(file, ["sample.stop=END"])
     assert kept_settings(changed, read_settings(earlier.root / "config.yaml")).settings == {}
 

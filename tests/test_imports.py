@@ -41,6 +41,7 @@ LAYERS: tuple[set[str], ...] = (
     {"report"},
     {"rounds"},
     {"job"},
+    {"terminal"},
     {"api"},
     {"refresh"},
     {"tools", "generation"},
@@ -78,6 +79,21 @@ ONLY_IN = {
     "duckdb": ["viewer/query.py"],
     "datasketch": ["sources/dedup.py"],
 }
+# The rooms that talk to the user. All others emit events (`core.events`) or return findings.
+MAY_PRINT = {
+    "cli",
+    "api",
+    "terminal",
+    "tools",
+    "viewer",
+    "cluster",
+    "submission",
+    "schedule",
+    "notifications",
+    "demo_tickets",
+}
+# This code also runs in workers. They have no listeners, and their standard streams reach the driver.
+IN_WORKERS = ("runtime/", "storage/", "pipeline/runners/ray/", "pipeline/stages/validation.py")
 # Manifests are text: they know what a cluster is made from, not what runs on it.
 MANIFESTS = (
     "cluster/sizing.py",
@@ -205,6 +221,27 @@ def test_no_modules_import_each_other_in_a_circle():
         TopologicalSorter(needs).prepare()
     except CycleError as error:
         pytest.fail(" -> ".join(error.args[1]))
+
+
+def test_logic_emits_events_and_does_not_print() -> None:
+    logic = [
+        path for path in SOURCES if room(path) not in MAY_PRINT and not path.startswith("refresh/report/")
+    ]
+    assert "pipeline/execute.py" in logic
+    # `rich.markup` only escapes text.
+    with_console = {
+        path
+        for path in logic
+        if any(name.startswith("rich.") and not name.startswith("rich.markup") for name in imports_of(path))
+    }
+    assert with_console <= {"pipeline/retry/stages.py", "pipeline/user_code/changes.py"}
+    with_print = [path for path in logic if calls_print(path)]
+    assert [path for path in with_print if not path.startswith(IN_WORKERS)] == []
+
+
+def calls_print(path: str) -> bool:
+    nodes = ast.walk(ast.parse((ROOT / path).read_text(encoding="utf-8")))
+    return any(isinstance(node, ast.Name) and node.id == "print" for node in nodes)
 
 
 def test_core_stays_small():

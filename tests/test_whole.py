@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import json
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig
@@ -37,7 +35,7 @@ def small_settings(folder: Path, prompts: Path, model: str) -> dict:
 
 def finished_run(config: RunConfig) -> Plan:
     """Run it to the report, without a terminal."""
-    job.run(config, Console(file=io.StringIO(), width=120))
+    job.run(config)
     return build_run_plan(config)
 
 

@@ -34,7 +34,7 @@ from rayflow.cli import (
     study,
     try_reward,
 )
-from rayflow.cli.options import Flag, hide_help_type
+from rayflow.cli.options import Flag, console, hide_help_type
 from rayflow.cluster.job_log import LOG_DIR, saved_log
 from rayflow.core.registry import look_in_current_folder
 from rayflow.errors import RayflowError
@@ -42,6 +42,7 @@ from rayflow.redaction import hide, redacted_output
 from rayflow.runtime.hidden_packages import hide_broken_packages
 from rayflow.runtime.signals import exit_code
 from rayflow.storage.files import FULL, storage_error
+from rayflow.terminal.listener import printing_to
 
 PANELS = (
     start,
@@ -70,7 +71,8 @@ class Commands(TyperGroup):
     def invoke(self, ctx: Any) -> Any:
         """Run a command. Exit codes 130 and 143, as a shell expects them; Typer knows only the first."""
         try:
-            return super().invoke(ctx)
+            with printing_to(console):
+                return super().invoke(ctx)
         except KeyboardInterrupt as stop:
             print("Stopped. Finished work is kept: run the same command to resume.", file=sys.stderr)
             raise typer.Exit(exit_code(stop)) from stop

@@ -19,6 +19,7 @@ from rayflow.cli.options import (
     console,
     job_command,
 )
+from rayflow.core.events import inform
 from rayflow.core.formatting import verbatim
 
 Subject = Annotated[
@@ -58,16 +59,16 @@ def evaluate(
     from rayflow import job
     from rayflow.config import RunConfig, load_config, schema_of
     from rayflow.pipeline.plans.evaluation import evaluation_config
-    from rayflow.pipeline.result import say_result
+    from rayflow.pipeline.result import result_note
 
     with job_command("evaluate", config_or_run, set_, dry_run, as_json):
         if not config_or_run.is_dir() and schema_of(config_or_run) is RunConfig:
             run = load_config(config_or_run, set_)
-            job.run(run, console, force_stage or (), dry_run, only="evaluate", retry_failed=retry_failed)
+            job.run(run, force_stage or (), dry_run, only="evaluate", retry_failed=retry_failed)
             return
         config = evaluation_config(config_or_run, set_ or [])
-        say_result(config_or_run, console)
-        job.run_other(config, console, force=force_stage or [], dry_run=dry_run, retry_failed=retry_failed)
+        inform(result_note(config_or_run))
+        job.run_other(config, force=force_stage or [], dry_run=dry_run, retry_failed=retry_failed)
 
 
 def export(

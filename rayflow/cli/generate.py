@@ -37,9 +37,9 @@ def generate(
     from rayflow.generation.settings import generation_config
     from rayflow.storage.files import replacing
 
-    config = generation_config(source, data, output, set_ or [], console)
+    config = generation_config(source, data, output, set_ or [])
     if save_config is None:
-        job.run_other(config, console, force_stage or (), dry_run, retry_failed)
+        job.run_other(config, force_stage or (), dry_run, retry_failed)
         return
     with replacing(save_config) as pending:
         pending.write_text(config.to_yaml(), encoding="utf-8")

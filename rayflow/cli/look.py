@@ -11,6 +11,7 @@ import typer
 
 from rayflow.cli.options import LOOK, AsJson, Flag, Overrides, PlaceArgument, PlaceOption, RunFolder, console
 from rayflow.cli.view import view
+from rayflow.core.events import emit_all
 from rayflow.core.formatting import verbatim
 
 if TYPE_CHECKING:
@@ -60,14 +61,15 @@ def data(
     from rayflow.config.load import load_options
     from rayflow.pipeline.checks.data import explain
 
-    explain(load_options({"path": path}, set_, PromptSource, f"The settings of {path}"), model, console)
+    source = load_options({"path": path}, set_, PromptSource, f"The settings of {path}")
+    emit_all(explain(source, model))
 
 
 def report(run_folder: RunFolder) -> None:
     """Regenerate report.html and summary.json from the run's outputs so far."""
     from rayflow import job
 
-    job.write_report(run_folder, console)
+    job.write_report(run_folder)
 
 
 def diagnose(

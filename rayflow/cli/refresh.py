@@ -58,9 +58,7 @@ def refresh(
 
     with json_stdout(as_json) as emit, load_errors_announced(config, set_, "refresh", dry_run):
         try:
-            night = Night(
-                load_config(config, set_, RefreshConfig), date, console, dry_run, retry_failed, recompute
-            )
+            night = Night(load_config(config, set_, RefreshConfig), date, dry_run, retry_failed, recompute)
         except RayflowError as error:
             emit(
                 Entry(date=date, status="failed", exit_code=error.exit_code, reasons=(str(error),)).to_dict()
@@ -156,16 +154,19 @@ def table(
     from rayflow.refresh.deletion import RowFilter
     from rayflow.refresh.folder import RefreshFolder
     from rayflow.refresh.model.serving import required_pointer
+    from rayflow.refresh.report.terminal import print_nights
 
     with json_stdout(as_json) as emit:
         if not action and as_json:
             emit(commands.describe_table(folder, version))
         elif not action:
-            commands.show_table(folder, version, console)
+            commands.show_table(folder, version)
+            if version is None:
+                print_nights(RefreshFolder.open(folder), console)
         elif action == "--export":
-            emit(commands.export_version(folder, version, export, format, console))
+            emit(commands.export_version(folder, version, export, format))
         elif delete is not None:
-            emit(operations.delete_rows(folder, RowFilter(delete, column), yes, console).to_dict())
+            emit(operations.delete_rows(folder, RowFilter(delete, column), yes).to_dict())
         elif action == "--model":
             opened = RefreshFolder.open(folder)
             pointer = required_pointer(opened)
@@ -178,13 +179,13 @@ def _operate(action: str, folder: Place, version: int | None, deploys: bool) -> 
     from rayflow.refresh import operations
 
     if action == "--deploy":
-        return operations.deploy_model(folder, console).to_dict()
+        return operations.deploy_model(folder).to_dict()
     of_models = {"--promote-model": operations.promote_model, "--rollback-model": operations.rollback_model}
     if action in of_models:
-        return of_models[action](folder, version, console, deploys).to_dict()
+        return of_models[action](folder, version, deploys).to_dict()
     of_table = {
         "--promote": operations.promote_version,
         "--rollback": operations.rollback_table,
         "--discard": operations.discard_version,
     }
-    return of_table[action](folder, version, console).to_dict()
+    return of_table[action](folder, version).to_dict()

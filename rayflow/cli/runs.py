@@ -77,7 +77,7 @@ def train_reward(
 
     with job_command("train-reward", config, set_, dry_run, as_json):
         settings = config_of(config, set_ or (), RewardConfig)
-        job.run_other(settings, console, force_stage or (), dry_run, retry_failed)
+        job.run_other(settings, force_stage or (), dry_run, retry_failed)
 
 
 def select(

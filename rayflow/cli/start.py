@@ -10,6 +10,7 @@ import typer
 
 from rayflow.cli.options import START, DryRun, Flag, Force, Only, Overrides, Until, console
 from rayflow.core.formatting import verbatim
+from rayflow.terminal.listener import printing_to
 
 Start = Literal[
     "sentiment",
@@ -60,11 +61,11 @@ def quickstart(
     Downloads both models from the Hub (360 MB), and writes to runs/quickstart. Run it again to resume.
     """
     from rayflow import job
-    from rayflow.pipeline.progress.listing import PartListing
     from rayflow.quickstart import quickstart_config
 
     config = quickstart_config(set_ or (), verifier)
-    job.run(config, console, force_stage or (), dry_run, only, until, listing=PartListing)
+    with printing_to(console, by_part=True):
+        job.run(config, force_stage or (), dry_run, only, until)
 
 
 def init(

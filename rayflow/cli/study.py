@@ -44,12 +44,12 @@ def run(
 
     with job_command("study run", config, set_, dry_run, as_json):
         study = load_study(config, set_ or [])
-        with announced_job(study.config, console, dry_run) as announcement:
-            study, root = study.keep_defaults(console), study.config.root
+        with announced_job(study.config, dry_run) as announcement:
+            study, root = study.keep_defaults(), study.config.root
             if dry_run:
-                only_check(study, console)
+                only_check(study)
                 return
-            StudyRun(study, console).run()
+            StudyRun(study).run()
             page, lead = write(collect(study), root)
             _say(page, lead)
             announcement.describe = completed(page, lead, root.glob("rows/*/seed-*.json"), summary=None)
@@ -84,7 +84,7 @@ def report(
             )
         found, folder = restored(config, set_ or []), config.absolute().parent
     else:
-        study = load_study(config, set_ or []).keep_defaults(console)
+        study = load_study(config, set_ or []).keep_defaults()
         found, folder = collect(study), study.config.root
     _say(*write(found, output or folder))
 

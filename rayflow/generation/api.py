@@ -38,7 +38,7 @@ def generate(
     from rayflow.generation.settings import generation_config
 
     name = os.fspath(source) if isinstance(source, Run) else str(source)
-    with _working(quiet) as console:
-        config = generation_config(name, str(data), str(output), as_overrides(overrides), console)
-        job.run_other(config, console, retry_failed=retry_failed)
+    with _working(quiet):
+        config = generation_config(name, str(data), str(output), as_overrides(overrides))
+        job.run_other(config, retry_failed=retry_failed)
         return typed_place(config.output)

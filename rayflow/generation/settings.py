@@ -8,14 +8,12 @@ import shlex
 from itertools import islice
 from typing import Any
 
-from rich.console import Console
-
 from rayflow.config import RunConfig, as_override, load_config, schema_of
 from rayflow.config.generate import GenerateConfig
 from rayflow.config.interpret import verbatim as as_written
 from rayflow.config.job_kinds import RUN
 from rayflow.config.load import as_settings, load_options
-from rayflow.core.formatting import verbatim
+from rayflow.core.events import inform, warn
 from rayflow.engines.schema_support import key_order
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.generation.output import check_columns
@@ -34,8 +32,8 @@ from rayflow.pipeline.result import (
     keeps_start,
     objection_to,
     refuse_unearned_run,
+    result_note,
     run_of_model,
-    say_result,
     starting_model,
 )
 from rayflow.pipeline.rounds.weights import stored_model
@@ -56,7 +54,7 @@ _CHECKED_ROWS = 1000
 
 
 def generation_config(
-    source: str, data: str | None, output: str | None, overrides: list[str], console: Console
+    source: str, data: str | None, output: str | None, overrides: list[str]
 ) -> GenerateConfig:
     """Of a run, a nightly table or a model; or a generation's own YAML file or directory.
 
@@ -71,7 +69,7 @@ def generation_config(
     else:
         if not (data and output):
             raise ConfigError("Name the table and the file to write: --data new.csv --output answers.csv.")
-        settings = {"name": _UNNAMED} | _inherited(source, place, console)
+        settings = {"name": _UNNAMED} | _inherited(source, place)
         if "runs_dir" not in settings:
             _refuse_code(settings, overrides)
         _prefer_transformers(settings)
@@ -79,12 +77,12 @@ def generation_config(
             settings.get("prompts", {}).get("columns", {}).pop("prompt", None)
         config = load_options(as_written(settings), overrides, GenerateConfig, "The generation")
         begun = next(iter(begun_configs(config.root)), None)
-        config = _named(_without_unused(with_data_versions(config, begun, console)))
+        config = _named(_without_unused(with_data_versions(config, begun)))
     _check_files(config)
     return config
 
 
-def _inherited(source: str, place: Place, console: Console) -> dict[str, Any]:
+def _inherited(source: str, place: Place) -> dict[str, Any]:
     if RefreshFolder.is_one(place):
         folder = RefreshFolder.open(place)
         return _of_refresh(folder, required_pointer(folder).model)
@@ -99,14 +97,14 @@ def _inherited(source: str, place: Place, console: Console) -> dict[str, Any]:
     model = place.absolute() if run else trained
     if model.parent.name != trained.parent.name:  # that of an earlier training in this run
         return _of_run(plan.config, str(model), root, _stored_format(str(model)) or format_of_run(plan))
-    say_result(root, console)
+    inform(result_note(root))
     if keeps_start(root):
         return _of_run(plan.config, starting_model(plan.config), root, format_of_run(plan))
     stored_model(plan.artifacts["train"])
     if run is None:
         refuse_unearned_run(root)
     if objection := objection_to(plan.config.root):
-        console.print(f"[yellow]Warning:[/] {verbatim(objection)}", soft_wrap=True)
+        warn(objection, label="Warning:")
     if RefreshFolder.is_one(plan.config.root.parent):
         return _of_refresh(RefreshFolder.open(plan.config.root.parent), str(trained))
     return _of_run(plan.config, str(trained), root, format_of_run(plan))

@@ -9,8 +9,7 @@ from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 
-from rich.console import Console
-
+from rayflow.core.events import inform
 from rayflow.core.formatting import duration
 from rayflow.errors import BudgetError, BusyError, RayflowError
 from rayflow.notifications.event import Event, Subject
@@ -35,7 +34,7 @@ class Announcement:
 
 @contextmanager
 def announced(
-    subject: Subject, options: NotifyOptions | None, console: Console, dry_run: bool = False
+    subject: Subject, options: NotifyOptions | None, dry_run: bool = False
 ) -> Iterator[Announcement]:
     """Around a whole job. A job inside another one, such as a night's training, is silent; so is a dry run."""
     announcement = Announcement()
@@ -43,7 +42,7 @@ def announced(
         yield announcement
         return
     if options is not None:
-        _introduce(options, console, dry_run)
+        _introduce(options, dry_run)
     started, wanted = time.monotonic(), None if dry_run else options
     event = Event(subject, "succeeded", "Finished.", exit_code=0)
     if dry_run:
@@ -105,10 +104,10 @@ def event_of(subject: Subject, error: BaseException) -> Event:
     return Event(subject, "failed", f"{type(error).__name__}: {error}", exit_code=code)
 
 
-def _introduce(options: NotifyOptions, console: Console, dry_run: bool) -> None:
+def _introduce(options: NotifyOptions, dry_run: bool) -> None:
     if dry_run:
         for key, channel in options.channels.items():
-            console.print(f"notify.{key} gets: {', '.join(channel.events)}.", soft_wrap=True)
+            inform(f"notify.{key} gets: {', '.join(channel.events)}.")
     for problem in problems(options):
         warn(problem)
 

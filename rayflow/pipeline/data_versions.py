@@ -6,18 +6,17 @@ from functools import reduce
 from operator import getitem
 from typing import TypeVar
 
-from rich.console import Console
-
 from rayflow.config import JobConfig
 from rayflow.config.load import override, read_settings
 from rayflow.config.walk import Keys, dotted, sources_of, walk
+from rayflow.core.events import warn
 from rayflow.sources.files.delta import delta_version
 from rayflow.storage.paths import Place
 
 Config = TypeVar("Config", bound=JobConfig)
 
 
-def with_data_versions(config: Config, begun: Place | None, console: Console) -> Config:
+def with_data_versions(config: Config, begun: Place | None) -> Config:
     """With a `revision` for each Delta table: that of the stored configuration `begun`, or else the latest."""
     revisions, by_path = {}, dict[str, str]()
     for keys, source in sources_of(walk(config)):
@@ -26,7 +25,7 @@ def with_data_versions(config: Config, begun: Place | None, console: Console) ->
         key, stored = dotted((*keys[:-1], "revision")), _stored_revision(begun, keys, source.path)
         if source.path not in by_path and stored not in (None, str(latest.version)):
             told = f"This job reads version {stored} of {source.path}. For version {latest.version}, rename the job."
-            console.print(told, style="yellow", markup=False, soft_wrap=True)
+            warn(told)
         revisions[key] = by_path.setdefault(source.path, stored or str(latest.version))
     return override(config, revisions) if revisions else config
 

@@ -7,34 +7,33 @@ import itertools
 import math
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
-from rich.console import Console
-
 from rayflow.config import JobConfig
-from rayflow.core.formatting import verbatim
+from rayflow.core.events import emit, emit_all, inform, only_listening, warn
 from rayflow.endpoints.ledger import fold
 from rayflow.endpoints.scope import Account, charged_to
 from rayflow.errors import ArtifactError, StageError
 from rayflow.pipeline.accounts import open_account
 from rayflow.pipeline.checks.capacity import needs
-from rayflow.pipeline.checks.capacity_table import print_needs
-from rayflow.pipeline.checks.data import print_large_source, print_warnings
+from rayflow.pipeline.checks.capacity_table import capacity_findings
+from rayflow.pipeline.checks.data import data_warnings, large_source_findings
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
-from rayflow.pipeline.checks.spend import print_planned_calls, print_spent
+from rayflow.pipeline.checks.reward_inputs import reward_input_findings
+from rayflow.pipeline.checks.spend import planned_call_findings, spending_summary
 from rayflow.pipeline.estimates import store_estimates
 from rayflow.pipeline.guests import guests_of
 from rayflow.pipeline.plan import Plan, check_before, stored_stages
-from rayflow.pipeline.progress.listing import StageListing
+from rayflow.pipeline.progress.events import StageFinished
 from rayflow.pipeline.progress.monitor import ProgressMonitor, stopwatch
+from rayflow.pipeline.progress.retry_console import RETRY_CONSOLE
 from rayflow.pipeline.progress.stage import StageCount, stream_counts
 from rayflow.pipeline.retry.failures import RowIds, count_of, failed_rows
 from rayflow.pipeline.retry.stages import Retry, rows_to_retry, say_retry
 from rayflow.pipeline.run_dir import open_run, store_config
-from rayflow.pipeline.runners.base import OnStep, Runner
+from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, Step, WholeStage
 from rayflow.pipeline.stages.prompts import NUM_UNDRAWN
@@ -54,10 +53,8 @@ class Pipeline:
     Args:
         plan: what to do.
         runner: where. It is started only if there is something left to compute.
-        console: for the person who waits.
-        on_step: told of the metrics of every optimizer step.
         paid_by: the directory of a finished job whose ledger and budget take this one's requests to endpoints.
-        listing: how stages are named on the console.
+        is_summarized: see `StageFinished`.
         check_budget: raises to stop the run. It is called before each step, and while shards are computed.
     """
 
@@ -65,19 +62,15 @@ class Pipeline:
         self,
         plan: Plan,
         runner: Runner,
-        console: Console,
-        on_step: OnStep = lambda metrics: None,
         paid_by: Place | None = None,
-        listing: type[StageListing] = StageListing,
+        is_summarized: bool = False,
         check_budget: Callable[[], None] = lambda: None,
     ) -> None:
         self._check_budget = check_budget
-        self._listing = listing(plan, console)
+        self._is_summarized = is_summarized
         self._paid_by = paid_by or plan.config.root
-        self._on_step = on_step
         self._plan = plan
         self._runner = runner
-        self._console = console
         self._is_started = False
         self._with_failures: list[str] = []
         self._listed: set[str] = set()
@@ -101,7 +94,7 @@ class Pipeline:
             only: leave every stage that is not among these as it is; None runs all.
             retry_failed: try all failed rows again. Those of a stage that has stopped for too many always are.
             shared: stages that are another run's files; their failed rows are retried there.
-            quiet: print no preview, estimate or spending, which an earlier round has shown.
+            quiet: emit no preview, estimate or spending, which an earlier round has shown.
             is_checked: skip the preflight, which would miss the deleted models of a finished round.
 
         Raises:
@@ -112,30 +105,30 @@ class Pipeline:
         for artifact in plan.artifacts.values():
             artifact.shards.known.clear()  # others may have had the lock since this plan last ran
         code = check_code(plan, force, only)
-        code.say(self._console)
+        warn(code.message)
         redo = code.redo
-        console = Console(quiet=True) if quiet else self._console
-        print_large_source(plan, console)
-        print_warnings([] if is_checked else preflight(plan, only, redo), console)
-        print_reward_inputs(plan, console, redo)
-        needed = needs(plan, only, redo)
-        print_needs(plan, needed, console)
-        print_planned_calls(plan, console, only, redo)
+        with only_listening() if quiet else nullcontext():
+            emit_all(large_source_findings(plan))
+            emit_all(data_warnings([] if is_checked else preflight(plan, only, redo)))
+            emit_all(reward_input_findings(plan, redo))
+            needed = needs(plan, only, redo)
+            emit_all(capacity_findings(plan, needed))
+            emit_all(planned_call_findings(plan, only, redo))
         with stoppable(), open_run(plan.config):
             self._tell_of_others()
             make_way(plan, redo)
             # Only now: a refused configuration must not replace the one that the stored stages were made from.
             store_config(plan.config)
             store_estimates(plan.config.root, needed)
-            store_roles(plan.config.root, plan.stages.values())
+            store_roles(plan.config.root, plan.roles)
             code.store(plan)
             self._is_started, self._with_failures, self._account = False, [], None
             self._listed.clear()
             try:
-                retry = Retry(plan, lambda worker, rows: self._run_rows(worker, rows, only), self._console)
+                retry = Retry(plan, lambda worker, rows: self._run_rows(worker, rows, only), RETRY_CONSOLE)
                 retry.merge_leftovers()
                 failed = rows_to_retry(plan, retry_failed, only, shared)
-                say_retry(plan, failed, retry_failed, self._console)
+                say_retry(plan, failed, retry_failed, RETRY_CONSOLE)
                 retry.run(failed, only)
                 self._run_steps(plan.stages if only is None else only, code)
             finally:
@@ -143,8 +136,8 @@ class Pipeline:
                     self._with_runner.close()
                 finally:
                     self._runner.stop()
-        if self._account is not None:
-            print_spent(plan.config, console)
+        if self._account is not None and not quiet:
+            inform(spending_summary(plan.config))
         self._say_afterwards(code)
 
     def _say_afterwards(self, code: CodeCheck) -> None:
@@ -157,7 +150,7 @@ class Pipeline:
                 f"Rows failed in {', '.join(self._with_failures)}. --retry-failed retries only those rows."
             )
         for text in told:
-            self._console.print(f"[yellow]{verbatim(text)}[/]", soft_wrap=True, highlight=False)
+            warn(text)
 
     def _start_runner(self, only: Collection[str] | None, retried: Sequence[Stage] = ()) -> None:
         """Once, for all stages that are left."""
@@ -180,7 +173,7 @@ class Pipeline:
     def _run_rows(self, worker: ShardWorker, rows: RowIds, only: Collection[str] | None) -> None:
         """Some rows of a stage's committed shards, into its patch."""
         self._start_runner(only, [worker.stage])
-        with ProgressMonitor(self._console, [StageCount(worker.target, count_of(rows))]).running():
+        with ProgressMonitor([StageCount(worker.target, count_of(rows))], self._plan.roles).running():
             self._runner.run_shards(
                 [replace(worker, account=self._account)], sorted(rows), check=lambda: None
             )
@@ -193,7 +186,7 @@ class Pipeline:
             if others and not artifact.exists:
                 left = ", ".join(path.name for path in sorted(others))
                 told = f"{artifact.folder.name} is new, {left} is unchanged."
-                self._console.print(f"[yellow]The list of stages has changed:[/] {told}", highlight=False)
+                warn(told, label="The list of stages has changed:")
 
     def _run_steps(self, wanted: Collection[str], code: CodeCheck) -> None:
         steps = [[stage for stage in step if stage.name in wanted] for step in self._plan.steps]
@@ -238,7 +231,7 @@ class Pipeline:
             [[replace(stage, options=options, is_checked=False, pool=plan.config.compute.reference_pool)]]
         )
         (artifact.folder / RECOMPUTED).write_text(f"{told}\n")
-        self._console.print(f"[yellow]{told}[/]", soft_wrap=True)
+        warn(told)
 
     def _check_inputs(self, todo: Sequence[Stage]) -> None:
         """Refuse to go on from a stage that is not finished, where only some stages are run, or that came to nothing.
@@ -272,7 +265,7 @@ class Pipeline:
         plan = self._plan
         begun = [self._begin(stages) for stages in streams]
         counts = [count for stream in begun for count in stream.counts]
-        monitor = ProgressMonitor(self._console, counts, label=self._listing.label)
+        monitor = ProgressMonitor(counts, plan.roles)
         limit = plan.config.max_failed_fraction
         start = time.time()
         monitor.check(limit)  # rows that have just failed again: no model is loaded for the rest
@@ -321,8 +314,6 @@ class Pipeline:
             identity,
             plan.artifacts,
             self._runner,
-            self._console,
-            self._on_step,
             self._run_inner,
             plan.config.compute.fused_layers,
         )
@@ -343,7 +334,7 @@ class Pipeline:
         """See `StageContext.run_steps`. They use the runner and the account of the stage that asks."""
         measured = [Artifact(path.parent) for path in folder.glob("[0-9][0-9]-*/stage.json")]
         if not all(map(_is_intact, measured)):  # `rayflow verify` reads only the run's own stages
-            self._console.print(f"[yellow]{verbatim(folder)} has damaged files:[/] it is measured again.")
+            warn("it is measured again.", label=f"{folder} has damaged files:")
             for artifact in sorted(measured, key=lambda each: each.folder.name, reverse=True):
                 delete(artifact.folder, first=("manifest.json",))
         inner = copy.copy(self)
@@ -363,7 +354,7 @@ class Pipeline:
     def _say(self, manifest: Manifest, was_stored: bool = False) -> None:
         if not self._is_inner:
             self._listed.add(manifest.name)
-            self._listing.finished(manifest, was_stored)
+            emit(StageFinished(self._plan, manifest, was_stored, self._is_summarized))
 
 
 @dataclass(frozen=True)

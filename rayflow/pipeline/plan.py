@@ -27,6 +27,7 @@ from rayflow.errors import ArtifactError, ConfigError, RayflowError
 from rayflow.models.resolve import model_digest
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, Step
+from rayflow.pipeline.stages.role import Role
 from rayflow.storage.artifact import Amended, Artifact, as_written, fingerprint
 from rayflow.storage.paths import Place
 
@@ -73,6 +74,11 @@ class Plan:
     def stages(self) -> dict[str, Stage]:
         """All stages by name, in order."""
         return {stage.name: stage for step in self.steps for stage in step}
+
+    @property
+    def roles(self) -> dict[str, Role]:
+        """What each stage is for, by name."""
+        return {name: stage.role for name, stage in self.stages.items()}
 
     @property
     def shared(self) -> tuple[str, ...]:
@@ -329,5 +335,4 @@ def _known(plan: Plan, part: str) -> list[str]:
     if part != "evaluate":
         return [name for name in PARTS[part] if name in plan.stages]
     # No result reads the trained model's responses to the ordinary prompts, which the report shows.
-    roles = {name: stage.role for name, stage in plan.stages.items()}
-    return [name for name, role in roles.items() if role.task == "result" or role.side == "policy"]
+    return [name for name, role in plan.roles.items() if role.task == "result" or role.side == "policy"]

@@ -10,11 +10,11 @@ from contextlib import closing, contextmanager
 from typing import Any
 
 import psutil
-from rich.console import Console
 
 from rayflow.config import ComputeOptions, PoolOptions, RunConfig
 from rayflow.config.run import WorkerRange
-from rayflow.core.formatting import memory, verbatim
+from rayflow.core.events import inform, warn
+from rayflow.core.formatting import memory
 from rayflow.errors import RayflowError
 from rayflow.pipeline.execute import make_runner
 from rayflow.pipeline.runners.base import Runner
@@ -40,13 +40,12 @@ _TRAINING_COPIES = 5
 
 
 @contextmanager
-def runners(config: RunConfig, steps: Steps, console: Console, dry_run: bool = False) -> Iterator[MakeRunner]:
+def runners(config: RunConfig, steps: Steps, dry_run: bool = False) -> Iterator[MakeRunner]:
     """Makes the runner of each round. Resident workers end with the block.
 
     Args:
         config: of the whole run.
         steps: of all its rounds.
-        console: told why workers restart where they were meant to stay.
         dry_run: only tell that, and name the executor.
     """
     compute = config.compute
@@ -54,11 +53,11 @@ def runners(config: RunConfig, steps: Steps, console: Console, dry_run: bool = F
     wanted, has_pools = wants_residents(config, steps), keeps_pools(config)
     if wanted and (reason := why_not_resident(config, steps)):
         outcome = "Ray Data and Ray Train take the place of resident workers" if has_pools else _RESTARTING
-        console.print(f"[yellow]{outcome}:[/] {verbatim(reason)}.", soft_wrap=True)
+        warn(f"{reason}.", label=f"{outcome}:")
         wanted = False
     if dry_run:
         on_ray = RESIDENT if wanted else f"{RAY_DATA} and {RAY_TRAIN}"
-        console.print(f"Executor: {LOCAL if compute.runner == 'local' else on_ray}.", highlight=False)
+        inform(f"Executor: {LOCAL if compute.runner == 'local' else on_ray}.")
     if dry_run or not (wanted or has_pools):
         yield make_runner
     elif not wanted:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from rich.console import Console
-
 from rayflow.core.formatting import count
 from rayflow.core.verdict_rules import Outcome, Rule
 from rayflow.errors import ArtifactError
@@ -130,19 +128,9 @@ def result_note(folder: Place) -> str:
     )
 
 
-def say_result(folder: Place, console: Console) -> None:
-    """Print `result_note`, if there is one."""
-    _say(result_note(folder), console)
-
-
-def say_source(folder: Place, console: Console) -> None:
+def source_note(folder: Place) -> str:
     """The same for a command that reads a round's samples or pairs, and not its model."""
-    _say(f"Using the data of {result_run(folder)}." if keeps_start(folder) else result_note(folder), console)
-
-
-def _say(note: str, console: Console) -> None:
-    if note:
-        console.print(note, markup=False, soft_wrap=True, highlight=False)
+    return f"Using the data of {result_run(folder)}." if keeps_start(folder) else result_note(folder)
 
 
 def _result_of(run: Place) -> Result | None:

@@ -10,9 +10,8 @@ import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 
-from rich.console import Console
-
 from rayflow.config import RunConfig, as_override
+from rayflow.core.events import warn
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.execute import make_way
 from rayflow.pipeline.plan import Plan
@@ -115,7 +114,7 @@ class Shelf:
         return None
 
 
-def reselected(old: Plan, overrides: list[str], name: str | None, console: Console | None = None) -> Plan:
+def reselected(old: Plan, overrides: list[str], name: str | None) -> Plan:
     """The plan of the new run, which lies beside the old one and holds its files up to the scores.
 
     It also has what else is finished there and would be made anew the same way.
@@ -124,7 +123,6 @@ def reselected(old: Plan, overrides: list[str], name: str | None, console: Conso
         old: the finished run.
         overrides: what to change, "a.b=value"; `name` and `runs_dir` say where the new run lies.
         name: of the new run; None for that of the overrides, or one made of the old one's and the changes.
-        console: told of changes of the user's code.
 
     Raises:
         ArtifactError: the scores are not finished or outdated, or the new run's folder holds another selection.
@@ -162,7 +160,7 @@ def reselected(old: Plan, overrides: list[str], name: str | None, console: Conso
         shelf.fill(plan)
         if plan.config.on_code_change == "ignore":
             code = check_code(plan)  # of the stages that were just taken over, too
-        code.say(console or Console(quiet=True))
+        warn(code.message)
         code.store(plan)
     return plan
 

@@ -9,12 +9,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from rich.console import Console
-
 from rayflow import __version__
 from rayflow.config import Config, JobConfig, RunConfig, as_override, load_config, override
 from rayflow.config.job_kinds import RUN, JobKind
 from rayflow.config.load import kind_of_file, overridden, read_settings
+from rayflow.core.events import warn
 from rayflow.errors import ArtifactError
 from rayflow.migrate import door
 from rayflow.migrate.defaults import kept_settings
@@ -84,17 +83,16 @@ def stored_config(folder: Place, schema: type[Config], overrides: Sequence[str] 
     return load_config(path, [*place, on_code_change, *overrides], schema, stored=True)
 
 
-def keep_defaults(config: Config, console: Console, begun: Place | None = None) -> Config:
+def keep_defaults(config: Config, begun: Place | None = None) -> Config:
     """A configuration that goes on with its folder: what it leaves open stays as it was, where a default has changed.
 
     Args:
         config: as it was given.
-        console: told which settings those are.
         begun: the stored configuration; that of the job's folder, or of its first round, if None.
     """
     path = begun or next(iter(begun_configs(config.root)), None)
-    kept = kept_defaults(config, path, console) if path else {}
-    return with_data_versions(override(config, kept) if kept else config, path, console)
+    kept = kept_defaults(config, path) if path else {}
+    return with_data_versions(override(config, kept) if kept else config, path)
 
 
 def begun_configs(root: Place) -> list[Place]:
@@ -105,12 +103,12 @@ def begun_configs(root: Place) -> list[Place]:
     return [path for folder in round_folders(root) if (path := folder / "config.yaml").exists()]
 
 
-def kept_defaults(config: JobConfig, begun: Place, console: Console) -> dict[str, Any]:
+def kept_defaults(config: JobConfig, begun: Place) -> dict[str, Any]:
     """Those settings, by dotted path; `begun` is the stored configuration."""
     door.migrate(begun.parent)
     kept = kept_settings(config, read_settings(begun))
     for note in kept.notes:
-        console.print(note, style="yellow", markup=False, soft_wrap=True)
+        warn(note)
     return kept.settings
 
 

@@ -10,7 +10,8 @@ from typing import Any, Literal
 
 from rayflow.errors import ArtifactError, RayflowError
 from rayflow.migrate.door import migrate
-from rayflow.pipeline.progress.status_file import StageStatus, read_lost_nodes, read_progress
+from rayflow.pipeline.progress.events import StageStatus
+from rayflow.pipeline.progress.status_file import read_lost_nodes, read_progress
 from rayflow.pipeline.result import result_note
 from rayflow.pipeline.rounds.history import FILE as ROUNDS
 from rayflow.pipeline.rounds.history import read_history, round_folders

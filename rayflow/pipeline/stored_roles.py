@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 
 from rayflow.errors import ArtifactError
-from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.role import ComparedModel, Role
 from rayflow.storage.files import read_json, write_json
 from rayflow.storage.paths import Place
@@ -21,10 +20,10 @@ _SIDES: dict[str, ComparedModel] = {
 }
 
 
-def store_roles(root: Place, stages: Iterable[Stage]) -> None:
-    """Add the roles of these stages. Stages of an earlier plan stay in the directory, so their roles stay too."""
+def store_roles(root: Place, new: Mapping[str, Role]) -> None:
+    """Add the roles of a plan's stages. Stages of an earlier plan stay in the directory, so their roles stay too."""
     stored = _read(root)
-    roles = stored | {stage.name: stage.role for stage in stages}
+    roles = stored | dict(new)
     if roles != stored:
         write_json(root / FILE, {name: asdict(role) for name, role in roles.items()})
 

@@ -13,11 +13,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
-
-from rayflow.core.formatting import verbatim
+from rayflow.core.events import Event, inform, warn
 from rayflow.core.options import build
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.progress.events import OptimizerStep
 from rayflow.pipeline.run_dir import run_name
 from rayflow.redaction import hide
 from rayflow.storage.artifact import fingerprint
@@ -48,23 +47,22 @@ _MAX_PENDING = 10_000
 
 
 class Tracking:
-    """One run's tracker.
+    """One run's tracker. `listen` is its listener."""
 
-    Args:
-        plan: of the run.
-        console: where a person reads that the tracker has failed.
-    """
-
-    def __init__(self, plan: Plan, console: Console) -> None:
+    def __init__(self, plan: Plan) -> None:
         self._config = plan.config
         told = plan.artifacts.get("train") or [*plan.artifacts.values()][-1]
         self._stage, self._folder = told, told.folder
-        self._console = console
         self._tracker: Tracker = build("tracker", plan.config.track)
         self._wanted = plan.config.track.kind != "none"
         self._state: dict[str, Any] = {}
         self._pending: deque[dict[str, float]] = deque(maxlen=_MAX_PENDING)
         self._retry_at: float | None = None
+
+    def listen(self, event: Event) -> None:
+        """Log the metrics of an optimizer step."""
+        if isinstance(event, OptimizerStep):
+            self.step(event.metrics)
 
     def step(self, metrics: dict[str, float]) -> None:
         """One finished optimizer step; one that was told before is not told again."""
@@ -136,17 +134,17 @@ class Tracking:
             self._retry_at = time.monotonic() + RETRY_S
             if is_known:
                 return
-            # A server's address may hold a password, and what a server says may look like markup.
-            said = verbatim(hide(str(error))[:200])
-            self._console.print(
-                f"[yellow]Tracking stopped:[/] {type(error).__name__}: {said}. The run continues, and the "
+            # A server's address may hold a password.
+            said = hide(str(error))[:200]
+            warn(
+                f"{type(error).__name__}: {said}. The run continues, and the "
                 f"tracker is retried every {RETRY_S / 60:g} minutes and at the end. The metrics are also in "
                 f"{Path(self._folder.name, 'metrics.jsonl')} and summary.json.",
-                soft_wrap=True,
+                label="Tracking stopped:",
             )
         else:
             if self._retry_at is not None:
-                self._console.print("Tracking resumed.")
+                inform("Tracking resumed.")
             self._retry_at = None
 
 

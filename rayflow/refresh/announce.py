@@ -6,8 +6,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
-from rich.console import Console
-
 from rayflow.config.interpret import settings_yaml
 from rayflow.config.notify import read_notify
 from rayflow.config.refresh import RefreshConfig
@@ -40,9 +38,7 @@ class Night:
 
 
 @contextmanager
-def announced_night(
-    config: RefreshConfig, day: str, console: Console, dry_run: bool = False
-) -> Iterator[Night]:
+def announced_night(config: RefreshConfig, day: str, dry_run: bool = False) -> Iterator[Night]:
     """Around a whole night, however it ends."""
     night, folder = Night(), RefreshFolder(config.root)
 
@@ -61,12 +57,12 @@ def announced_night(
         text = own.message if entry.reasons else event.message
         return replace(event, message=text, report=own.report, details=own.details)
 
-    with announced(Subject("refresh", config.name, folder.root, day), config.notify, console, dry_run) as job:
+    with announced(Subject("refresh", config.name, folder.root, day), config.notify, dry_run) as job:
         job.describe = describe
         yield night
 
 
-def announce(config: RefreshConfig | None, folder: RefreshFolder, entry: Entry, console: Console) -> None:
+def announce(config: RefreshConfig | None, folder: RefreshFolder, entry: Entry) -> None:
     """After an operator action, the start of a night, or the discovery of a killed one. Never raises."""
     options = None if config is None else config.notify
     if config is None:

@@ -47,7 +47,7 @@ def refresh(
     from rayflow.config.refresh import RefreshConfig
     from rayflow.refresh.night import run_night
 
-    with _working(quiet) as console:
+    with _working(quiet):
         if isinstance(config, Mapping):
             settings = load_options(
                 plain(config), as_overrides(overrides), RefreshConfig, "The configuration"
@@ -55,6 +55,4 @@ def refresh(
         else:
             settings = load_config(typed_place(config), as_overrides(overrides), RefreshConfig)
         day = date.strftime("%Y-%m-%d") if isinstance(date, Date) else date
-        return run_night(
-            settings, day, console, dry_run=dry_run, retry_failed=retry_failed, recompute=recompute
-        )
+        return run_night(settings, day, dry_run=dry_run, retry_failed=retry_failed, recompute=recompute)

@@ -6,12 +6,9 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from typing import Any
 
-from rich.console import Console
-from rich.table import Table
-
 from rayflow.config.refresh import RefreshConfig
 from rayflow.core import formatting as words
-from rayflow.core.formatting import verbatim
+from rayflow.core.events import Notice, Table, emit, inform, warn
 from rayflow.errors import ConfigError
 from rayflow.refresh import history
 from rayflow.refresh.folder import RefreshFolder, State, VersionRecord
@@ -21,7 +18,6 @@ from rayflow.refresh.model.serving import INITIAL, Pointer, read_pointer
 from rayflow.refresh.night import HELD_BACK as HELD_BACK
 from rayflow.refresh.night import run_night
 from rayflow.refresh.report.page import outcome
-from rayflow.refresh.report.terminal import print_nights
 from rayflow.refresh.retention import is_model_removed
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.export import export, has_pairs
@@ -31,30 +27,28 @@ from rayflow.storage.paths import Place
 def refresh(
     config: RefreshConfig,
     day: str | None,
-    console: Console,
     dry_run: bool = False,
     retry_failed: bool = False,
     recompute: bool = False,
 ) -> int:
     """`night.run_night`, for who only wants the exit code."""
-    entry = run_night(config, day, console, dry_run=dry_run, retry_failed=retry_failed, recompute=recompute)
+    entry = run_night(config, day, dry_run=dry_run, retry_failed=retry_failed, recompute=recompute)
     return entry.exit_code or 0
 
 
-def show_table(path: Place, version: int | None, console: Console) -> None:
-    """List the versions, models and nights of a table, or show one version."""
+def show_table(path: Place, version: int | None) -> None:
+    """Emit the versions and models of a table, or one version."""
     folder = RefreshFolder.open(path)
     if version is not None:
-        _show(folder, folder.record(version), console)
+        _show(folder, folder.record(version))
         return
-    _list(folder, console)
+    _list(folder)
     if (pointer := read_pointer(folder)) is not None:
-        _list_models(folder, pointer, console)
-    print_nights(folder, console)
+        _list_models(folder, pointer)
 
 
 def describe_table(path: Place, version: int | None = None) -> dict[str, Any]:
-    """What `show_table` prints, as JSON values."""
+    """What `rayflow table` prints, as JSON values."""
     folder = RefreshFolder.open(path)
     states, pointer = folder.states(), read_pointer(folder)
     if version is not None:
@@ -109,23 +103,18 @@ def _models(folder: RefreshFolder, pointer: Pointer) -> list[dict[str, Any]]:
     return found
 
 
-def export_version(
-    path: Place, version: int | None, output: Place, format: str, console: Console
-) -> dict[str, Any]:
+def export_version(path: Place, version: int | None, output: Place, format: str) -> dict[str, Any]:
     """Write a version, or the promoted one, to a new folder; returns what was written, as JSON values."""
     folder = RefreshFolder.open(path)
     record = folder.record(chosen_version(folder, version))
     total = export(PreferenceTable(folder.table), record, output, format)
     if (state := folder.state_of(record.version)) not in ("current", "promoted"):
-        console.print(
-            f"[yellow]Warning: version {record.version} was {state.replace('_', ' ')}. Omit --version to export "
-            "the promoted version.[/]",
-            soft_wrap=True,
+        warn(
+            f"Warning: version {record.version} was {state.replace('_', ' ')}. Omit --version to export "
+            "the promoted version."
         )
     what = "prompt" if format != "trl" else "pair" if has_pairs(record) else "completion"
-    console.print(
-        f"Version {record.version}: {words.count(total, what)} -> {verbatim(output)}", soft_wrap=True
-    )
+    inform(f"Version {record.version}: {words.count(total, what)} -> {output}")
     return {"version": record.version, "format": format, "rows": total, "directory": str(output)}
 
 
@@ -144,49 +133,48 @@ def _state(record: VersionRecord, state: State) -> str:
     return ", ".join([*told, *(["data removed"] if record.removed is not None else [])])
 
 
-def _list(folder: RefreshFolder, console: Console) -> None:
+def _list(folder: RefreshFolder) -> None:
     records, states = folder.records(), folder.states()
-    console.print(f"{folder.name}: {folder.table}", markup=False, soft_wrap=True)
+    inform(f"{folder.name}: {folder.table}")
     if not records:
-        console.print("No version yet.")
+        inform("No version yet.")
         return
-    table = Table(box=None, pad_edge=False)
-    for heading in ("version", "date", "prompts", "pairs", "computed", "failed", "reward"):
-        table.add_column(heading, justify="left" if heading == "date" else "right", no_wrap=True)
-    table.add_column("state")
+    rows = []
     for record in records:
         whole = record.measures["whole"]
-        table.add_row(
-            str(record.version),
-            record.date,
-            f"{whole['rows']:,}",
-            f"{whole['pairs']:,}",
-            f"{sum(record.counts['todo'].values()):,}",
-            f"{record.counts['failed']:,}",
-            words.reward(whole["reward"]["value"]),
-            _state(record, states[record.version]),
+        rows.append(
+            (
+                str(record.version),
+                record.date,
+                f"{whole['rows']:,}",
+                f"{whole['pairs']:,}",
+                f"{sum(record.counts['todo'].values()):,}",
+                f"{record.counts['failed']:,}",
+                words.reward(whole["reward"]["value"]),
+                _state(record, states[record.version]),
+            )
         )
-    console.print(table)
+    numeric = ("version", "prompts", "pairs", "computed", "failed", "reward")
+    headings = ("version", "date", *numeric[1:], "state")
+    emit(Table(headings, rows, numeric, unbroken=headings[:-1]))
 
 
-def _list_models(folder: RefreshFolder, pointer: Pointer, console: Console) -> None:
-    console.print()
+def _list_models(folder: RefreshFolder, pointer: Pointer) -> None:
+    emit(Notice(""))
     if models := _models(folder, pointer):
-        table = Table("model", "date", "win rate", "state", box=None, pad_edge=False)
+        rows = []
         for each in models:
             rate = "{} ({} to {})".format(*(words.percent(each[key]) for key in ("win_rate", "low", "high")))
             state = each["state"].replace("_", " ") + ("" if each["kept"] else ", removed")
-            table.add_row(str(each["version"]), each["date"], rate, state)
-        console.print(table)
+            rows.append((str(each["version"]), each["date"], rate, state))
+        emit(Table(("model", "date", "win rate", "state"), rows))
     which = "the initial model" if pointer.version == INITIAL else f"model {pointer.version}"
-    console.print(f"In service: {which}, {pointer.model}", markup=False, soft_wrap=True)
+    inform(f"In service: {which}, {pointer.model}")
     if read_deployment(folder).is_due(pointer):
-        console.print(
-            "[yellow]Its deploy hook has not succeeded yet:[/] the next refresh, or --deploy, runs it."
-        )
+        warn("the next refresh, or --deploy, runs it.", label="Its deploy hook has not succeeded yet:")
 
 
-def _show(folder: RefreshFolder, record: VersionRecord, console: Console) -> None:
+def _show(folder: RefreshFolder, record: VersionRecord) -> None:
     maker = record.attempt if record.operation is None else f"a {record.operation}"
     facts: dict[str, Any] = {
         "made": f"{datetime.fromtimestamp(record.created, tz=UTC):%Y-%m-%d %H:%M} UTC by {maker}",
@@ -194,11 +182,11 @@ def _show(folder: RefreshFolder, record: VersionRecord, console: Console) -> Non
         **record.recipe,
         **{f"checked {v['check']} ({v['scope']})": _verdict(v) for v in record.verdicts},
     }
-    console.print(f"[bold]Version {record.version}[/], {record.date}")
+    emit(Notice(f"Version {record.version}, {record.date}", "heading"))
     for name, value in facts.items():
-        console.print(f"  {name}: {value}", highlight=False, markup=False, soft_wrap=True)
+        inform(f"  {name}: {value}")
     for what, how_many in outcome(record.counts):
-        console.print(f"  {what}: {how_many:,}", highlight=False, markup=False)
+        inform(f"  {what}: {how_many:,}")
 
 
 def _verdict(verdict: dict[str, Any]) -> str:

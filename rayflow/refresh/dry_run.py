@@ -5,13 +5,12 @@ from __future__ import annotations
 import tempfile
 from pathlib import Path
 
-from rich.console import Console
-
 from rayflow.core import formatting as words
+from rayflow.core.events import emit_all, inform
 from rayflow.pipeline.checks.capacity import needs
-from rayflow.pipeline.checks.capacity_table import print_needs
-from rayflow.pipeline.checks.dry_run import print_plan, say_unchecked
-from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
+from rayflow.pipeline.checks.capacity_table import capacity_findings
+from rayflow.pipeline.checks.dry_run import plan_findings, unchecked_findings
+from rayflow.pipeline.checks.reward_inputs import reward_input_findings
 from rayflow.refresh.execute import Refresh, sentence
 from rayflow.refresh.model.deploy import read_deployment
 from rayflow.refresh.model.serving import Pointer
@@ -19,13 +18,13 @@ from rayflow.refresh.table.changes import Attempt, Changes
 from rayflow.refresh.table.recipe import data_plan, data_stages, recipe_of
 
 
-def print_dry_run(work: Refresh, pointer: Pointer | None, console: Console) -> None:
+def describe_dry_run(work: Refresh, pointer: Pointer | None) -> None:
     """What the night would do; `pointer` is None without `refresh.promote`."""
     config, promote = work.config, work.config.refresh.promote
     whole = work.checked_plan()
     has_data = bool(work.request.days.sources)
     if has_data:
-        print_reward_inputs(whole, console)
+        emit_all(reward_input_findings(whole))
     if pointer is not None and promote is not None:
         benchmarks = ", ".join(each.name for each in config.evaluate.benchmarks) or "none"
         told = [
@@ -40,10 +39,10 @@ def print_dry_run(work: Refresh, pointer: Pointer | None, console: Console) -> N
             )
         if read_deployment(work.folder).configured(promote).is_due(pointer):
             told.append("The deploy hook has not succeeded yet for the model in service: it would run first.")
-        console.print("\n".join(told), markup=False, highlight=False, soft_wrap=True)
+        inform("\n".join(told))
     if (version := work.done_version()) is not None:
         work.say_later_edits()
-        console.print(f"Nothing to do: the day has version {version}.")
+        inform(f"Nothing to do: the day has version {version}.")
         return
     settings = work.checked_code(work.settings()).settings
     with tempfile.TemporaryDirectory() as scratch:
@@ -51,15 +50,15 @@ def print_dry_run(work: Refresh, pointer: Pointer | None, console: Console) -> N
         Changes(
             config, recipe_of(settings, work.folder.fingerprints), work.base(), work.request, attempt.folder
         ).write({}, {})
-        console.print(sentence(attempt.counts), highlight=False)
+        inform(sentence(attempt.counts))
         found = []
         if attempt.num_todo:
             plan = data_plan(config, attempt.run, attempt.todo)
-            print_plan(plan, console)
+            emit_all(plan_findings(plan))
             found = needs(plan)
     if not has_data:
         return
     if config.refresh.trains:
         found += needs(whole, only=whole.stages.keys() - set(data_stages(whole)))
-    print_needs(whole, found, console)
-    say_unchecked(whole, console)
+    emit_all(capacity_findings(whole, found))
+    emit_all(unchecked_findings(whole))

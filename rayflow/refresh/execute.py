@@ -8,12 +8,11 @@ from functools import cached_property, partial
 from itertools import chain
 from typing import Any
 
-from rich.console import Console
-
 from rayflow.config.refresh import INITIAL_DAY, RefreshConfig
 from rayflow.core import formatting as words
+from rayflow.core.events import emit_all, inform, warn
 from rayflow.errors import ConfigError
-from rayflow.pipeline.checks.data import print_warnings
+from rayflow.pipeline.checks.data import data_warnings
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan
 from rayflow.refresh.checks import check_source, warnings_of
@@ -92,7 +91,6 @@ class Refresh:
     Args:
         config: what was asked for, with `{date}` still in its paths.
         date: the day it is made for, ISO.
-        console: for the person who waits.
         retry_failed: compute the prompts that failed, also if the day is done.
         recompute: compute the day's rows again, also if it is done.
         pointer: names the model that samples; None without `refresh.promote`.
@@ -106,7 +104,6 @@ class Refresh:
         self,
         config: RefreshConfig,
         date: str,
-        console: Console,
         retry_failed: bool = False,
         recompute: bool = False,
         pointer: Pointer | None = None,
@@ -122,7 +119,6 @@ class Refresh:
             update={"model": pointer.model} if pointer else {}
         )
         self._date = date
-        self._console = console
         self.folder = RefreshFolder(config.root)
         self.table = PreferenceTable(self.folder.table)
 
@@ -163,19 +159,19 @@ class Refresh:
         is_from_base = self._has_new_base or (promote and promote.start_from == "base")
         start = self._undated.model if is_from_base else self.config.model
         plan, looked = checked_plan(self.config.model_copy(update={"model": start}), source)
-        print_warnings(looked, self._console)
+        emit_all(data_warnings(looked))
         for warning in days.warnings:
-            self._say(warning)
+            warn(warning)
         self._warn(*warnings_of(self._undated))
         if skipped := [each for each in days.skipped if each != INITIAL_DAY and not self.folder.day(each)]:
-            self._console.print(f"Catching up on {listed(skipped)}: skipped, held back or rolled back.")
+            inform(f"Catching up on {listed(skipped)}: skipped, held back or rolled back.")
         if self._has_new_base:
-            self._say(
+            warn(
                 f"The base model is now {start}. Each night trains it on the entire table, until it beats the model "
                 "in service."
             )
         if self._date not in days.sources:
-            self._console.print(f"The data of {self._date} is empty.")
+            inform(f"The data of {self._date} is empty.")
         return plan
 
     def settings(self) -> dict[str, dict[str, Any]]:
@@ -193,7 +189,7 @@ class Refresh:
         self.checked_plan()
         settings = self.settings()
         lease = Lease(self.folder.lease, self.config.refresh.lease_seconds)
-        with lease.held(self._date, self._console.print):
+        with lease.held(self._date, inform):
             if (version := self.done_version()) is not None:  # just before the lease was taken
                 return Outcome(True, version, already=True)
             code = self.checked_code(settings)
@@ -216,7 +212,7 @@ class Refresh:
             )
             self._warn_of_removals(attempt)
             for text in filter(None, (told, sentence(attempt.counts))):
-                self._console.print(text, highlight=False)
+                inform(text)
             outcome = self._finish(attempt, base, lease)
             self._clean()
             return outcome
@@ -240,7 +236,7 @@ class Refresh:
 
     def _warn(self, *warnings: str) -> None:
         for warning in warnings:
-            self._say(warning)
+            warn(warning)
         self.warnings += warnings
 
     def _warn_of_removals(self, attempt: Attempt) -> None:
@@ -265,7 +261,7 @@ class Refresh:
                 for part, each in settings.items()
             }
             if summary := CodeRevisions.of(self.folder.root, unrevised, "ignore").summary:
-                self._say(f"{summary} This day is done; the next refresh applies the change.")
+                warn(f"{summary} This day is done; the next refresh applies the change.")
 
     def checked_code(self, settings: dict[str, dict[str, Any]]) -> CodeRevisions:
         """Compare the user's code with the last refresh's, and say what has changed. Nothing is written.
@@ -278,7 +274,7 @@ class Refresh:
         if self._retry_failed and (version := self.folder.day(self._date)) is not None:
             self._check_retry(version, recipe_of(code.settings, self.folder.fingerprints))
         if told := code.checked():
-            self._say(told)
+            warn(told)
         return code
 
     def _check_retry(self, version: int, recipe: Recipe) -> None:
@@ -295,9 +291,6 @@ class Refresh:
                 f"--retry-failed: the {part} has changed since version {version}, so all prompts would be sampled "
                 "again. Retry with the settings of that version, or leave the change to the next day's refresh."
             )
-
-    def _say(self, text: str) -> None:
-        self._console.print(f"[yellow]{words.verbatim(text)}[/]", soft_wrap=True, highlight=False)
 
     def base(self) -> Base:
         """What the table has."""
@@ -337,7 +330,7 @@ class Refresh:
             lease.check()
             self.folder.promote(written, by="gate")
         for note in dict.fromkeys(verdict.note for verdict in found.verdicts if verdict.note):
-            self._console.print(f"Drift beyond the gate's limits is accepted: {note}.", soft_wrap=True)
+            inform(f"Drift beyond the gate's limits is accepted: {note}.")
         page = write_report(
             self.config, self.folder, RefreshOutcome(record, found, plan, failures), attempt.folder
         )
@@ -347,7 +340,7 @@ class Refresh:
         return Outcome(promoted, written, reasons=tuple(record.reasons), report=page, warnings=found.warnings)
 
     def _compute(self, attempt: Attempt, base: Base, plan: Plan) -> None:
-        pipeline = Pipeline(plan, make_runner(plan.config), self._console)
+        pipeline = Pipeline(plan, make_runner(plan.config))
         # Only an attempt that is gone on with has failed rows of its own.
         retry_failed = (
             self._retry_failed and plan.artifacts["sample" if self.config.selects else "encode"].exists
@@ -355,7 +348,7 @@ class Refresh:
         if self._reuses_samples:
             pipeline.run(only=["prompts"])
             if reused := fill_samples(plan, partial(stored_rows, attempt, base, self.request)):
-                self._console.print(f"The responses to {words.count(reused, 'prompt')} are reused.")
+                inform(f"The responses to {words.count(reused, 'prompt')} are reused.")
         pipeline.run(retry_failed=retry_failed)
         check_rows(plan.artifacts["prompts"].manifest().num_rows, attempt.num_todo)
 
@@ -401,9 +394,7 @@ class Refresh:
             has_earlier_policies=bool(attempt.earlier_policies()),
             is_continual=self.config.refresh.continual is not None,
             has_local_policy=self.config.source == "sampled" and not self.config.sample.resolved_sources,
-            rescore=partial(
-                rescored_changes, self.config, self.table, attempt=attempt.folder, console=self._console
-            ),
+            rescore=partial(rescored_changes, self.config, self.table, attempt=attempt.folder),
         )
 
     def _service(self) -> Service | None:
@@ -436,7 +427,7 @@ class Refresh:
     def _clean(self) -> None:
         removed = clean(self.folder, self.table, self.config.refresh.retention)
         if removed:
-            self._console.print(f"Retention removed the data of {words.count(len(removed), 'old version')}.")
+            inform(f"Retention removed the data of {words.count(len(removed), 'old version')}.")
 
 
 def failures_in(plan: Plan | None) -> list[FailureCount]:

@@ -12,11 +12,10 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import asdict, replace
 from typing import Any
 
-from rich.console import Console
-
 from rayflow.config import override
 from rayflow.config.refresh import PromoteOptions, RefreshConfig, checked_date
 from rayflow.core import formatting as words
+from rayflow.core.events import Notice, emit, inform, warn
 from rayflow.errors import STORAGE_ERRORS, BucketError, BudgetError, BusyError, ConfigError, RayflowError
 from rayflow.migrate.door import migrate
 from rayflow.models.resolve import check_model_folder
@@ -29,7 +28,7 @@ from rayflow.redaction import hide
 from rayflow.refresh import history
 from rayflow.refresh.announce import announce, announced_night
 from rayflow.refresh.days import config_of_day
-from rayflow.refresh.dry_run import print_dry_run
+from rayflow.refresh.dry_run import describe_dry_run
 from rayflow.refresh.execute import Outcome, Refresh
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.health import health_of, ratings_warnings, service_warning
@@ -64,7 +63,6 @@ HELD_BACK = 3
 def run_night(
     config: RefreshConfig,
     date: str | None,
-    console: Console,
     *,
     dry_run: bool = False,
     retry_failed: bool = False,
@@ -75,7 +73,6 @@ def run_night(
     Args:
         config: what to do.
         date: ISO.
-        console: for the person who waits.
         dry_run: only check, and print the plan.
         retry_failed: compute the failed prompts again although the day is done.
         recompute: compute the day's rows again although it is done.
@@ -87,7 +84,7 @@ def run_night(
         BusyError: another process is at it; exit code 75.
         RayflowError: the failure is in the history, what was finished is kept, and another call resumes.
     """
-    return Night(config, date, console, dry_run, retry_failed, recompute).run()
+    return Night(config, date, dry_run, retry_failed, recompute).run()
 
 
 class Night:
@@ -97,14 +94,13 @@ class Night:
         self,
         config: RefreshConfig,
         date: str | None,
-        console: Console,
         dry_run: bool = False,
         retry_failed: bool = False,
         recompute: bool = False,
     ) -> None:
         if retry_failed and recompute:
             raise ConfigError("--recompute also recomputes the failed prompts: omit --retry-failed.")
-        self._config, self._date, self._console = config, checked_date(date), console
+        self._config, self._date = config, checked_date(date)
         self._dry_run, self._retry_failed, self._recompute = dry_run, retry_failed, recompute
         self._folder = RefreshFolder(config.root)
         self._recorder = Recorder(self._folder, self._date, config.refresh.lease_seconds)
@@ -118,7 +114,7 @@ class Night:
     def run(self) -> Entry:
         """See `run_night`."""
         with (
-            announced_night(self._config, self._date, self._console, self._dry_run) as announced,
+            announced_night(self._config, self._date, self._dry_run) as announced,
             stoppable(),
         ):
             try:
@@ -134,11 +130,11 @@ class Night:
     def _run(self) -> None:
         folder = self._folder
         migrate(folder.root)
-        if (begun := folder.last_config) and (kept := kept_defaults(self._config, begun, self._console)):
+        if (begun := folder.last_config) and (kept := kept_defaults(self._config, begun)):
             self._config = override(self._config, kept)
-        self._config = with_data_versions(with_trained_model(self._config, self._warn), None, self._console)
+        self._config = with_data_versions(with_trained_model(self._config, warn), None)
         config, promote = self._config, self._config.refresh.promote
-        self._console.print(f"[bold]{config.name}, {self._date}[/]  {words.verbatim(config.root)}")
+        inform(f" {config.root}", label=f"{config.name}, {self._date}")
         folder.check()
         if not self._dry_run:
             self._report_killed_nights()
@@ -148,7 +144,7 @@ class Night:
         if config.refresh.feedback is not None:
             self._check_reward()
         if self._dry_run:
-            print_dry_run(self._refresh(pointer), pointer, self._console)
+            describe_dry_run(self._refresh(pointer), pointer)
             self._recorder.update(status="dry_run", exit_code=0, finished=time.time())
             return
         if promote is not None and pointer is not None:
@@ -168,26 +164,24 @@ class Night:
     def _check_reward(self) -> None:
         """A day that is done keeps the reward that scored it. Ratings that come later wait for the next night."""
         folder = self._folder
-        step = FeedbackStep(self._config, folder, self._date, self._console)
+        step = FeedbackStep(self._config, folder, self._date)
         if folder.day(self._date) is None:
             if step.has_work and not self._dry_run:
                 self._enter("reward")
                 ask_cluster(self._config.compute)
-                with Lease(folder.lease, self._config.refresh.lease_seconds).held(
-                    self._date, self._console.print
-                ):
+                with Lease(folder.lease, self._config.refresh.lease_seconds).held(self._date, inform):
                     step.run()
             for warning in step.warnings:
-                self._warn(warning)
+                warn(warning)
             self._add_warnings(*step.warnings)
             # An earlier call for this day may have made the check.
             for check in [each for each in read_checks(folder) if each.date == self._date][-1:]:
-                self._say(" ".join(check.sentences))
+                inform(" ".join(check.sentences))
                 self._recorder.update(reward=asdict(check) | {"sentences": check.sentences})
         self._config = with_served_reward(self._config, folder)
 
     def _refresh(self, pointer: Pointer | None) -> Refresh:
-        return Refresh(self._config, self._date, self._console, self._retry_failed, self._recompute, pointer)
+        return Refresh(self._config, self._date, self._retry_failed, self._recompute, pointer)
 
     def _enter(self, phase: history.Phase) -> None:
         """Note that there is work to do. A call that finds none leaves no entry."""
@@ -195,12 +189,12 @@ class Night:
         if not self._recorder.is_started:
             self._folder.create(self._config.name)
             self._recorder.start()
-            announce(self._config, self._folder, self.entry, self._console)
+            announce(self._config, self._folder, self.entry)
 
     def _report_killed_nights(self) -> None:
         for entry in history.killed_nights(self._folder):
-            self._warn(f"The refresh of {entry.date} did not finish. {entry.reasons[0]}")
-            announce(self._config, self._folder, entry, self._console)
+            warn(f"The refresh of {entry.date} did not finish. {entry.reasons[0]}")
+            announce(self._config, self._folder, entry)
             history.store(self._folder, entry)  # afterwards: a kill in between tells twice, not never
 
     def _refresh_table(self, refresh: Refresh) -> int | None:
@@ -228,39 +222,37 @@ class Night:
 
     def _tell_of_table(self, done: Outcome) -> None:
         if done.already:
-            self._console.print(f"Already done: version {done.version}.")
+            inform(f"Already done: version {done.version}.")
         elif done.version is None:
-            self._console.print("Nothing has changed: the table has no prompts yet.")
+            inform("Nothing has changed: the table has no prompts yet.")
         elif done.unchanged:
-            self._console.print(f"Nothing has changed: version {done.version} stays.")
+            inform(f"Nothing has changed: version {done.version} stays.")
         elif done.promoted:
-            self._console.print(f"[green]Promoted[/] version {done.version}.")
+            emit(Notice(f"version {done.version}.", "success", label="Promoted"))
         else:
-            self._console.print(
-                f"[yellow]Held back[/]: version {done.version} was written, readers do not get it."
-            )
+            warn(f"version {done.version} was written, readers do not get it.", label="Held back:")
             self._list(done.reasons)
-            self._say(
+            inform(
                 f"The next refresh recomputes its rows. `rayflow table {self._folder.root} --version "
                 f"{done.version}` with --promote gives them to readers as they are, and with --discard drops "
                 "them."
             )
         if done.report is not None:
-            self._console.print(f"[bold]Report:[/] {words.verbatim(done.report)}", soft_wrap=True)
+            inform(str(done.report), label="Report:")
 
     def _train(self, version: int) -> None:
         """Without `refresh.promote` nothing acts on the result, but a worse model is reported."""
         if is_run_gone(self._folder, version):
-            self._say(f"Retention has removed the model of version {version}, or its rows were deleted.")
+            inform(f"Retention has removed the model of version {version}, or its rows were deleted.")
             return
         training = Training(self._config_of(version), self._folder, version)
         if self._has_no_rows(training):
             return
         is_trained_now = self._run_training(training)
         result = training.result(None)
-        self._console.print(f"[bold]Policy:[/] {words.verbatim(training.model)}", soft_wrap=True)
+        inform(str(training.model), label="Policy:")
         if result.reasons:
-            self._warn(
+            warn(
                 f"Warning: this policy is worse than its baseline. {' '.join(result.reasons)} Set "
                 "refresh.promote to make such a refresh end with exit code 3."
             )
@@ -280,7 +272,7 @@ class Night:
 
     def _has_no_rows(self, training: Training) -> bool:
         if is_empty := training.plan.rows.ids == frozenset():
-            self._say("No new row has anything for the loss to learn from, so no model is trained.")
+            inform("No new row has anything for the loss to learn from, so no model is trained.")
         return is_empty
 
     def _run_training(self, training: Training) -> bool:
@@ -289,9 +281,9 @@ class Night:
             return False
         self._enter("training")
         if warning := training.warning():
-            self._warn(warning)
+            warn(warning)
             self._add_warnings(warning)
-        training.run(self._console, self._retry_failed)
+        training.run(self._retry_failed)
         return True
 
     def _train_and_promote(self, options: PromoteOptions) -> None:
@@ -299,7 +291,7 @@ class Night:
         folder = self._folder
         (folder.lease / "training").mkdir(parents=True, exist_ok=True)
         lease = Lease(folder.lease / "training", self._config.refresh.lease_seconds)
-        with lease.held(f"training for {self._date}", self._console.print):
+        with lease.held(f"training for {self._date}", inform):
             version, pointer = folder.latest, required_pointer(folder)
             assert version is not None
             if pointer.find(version) is not None or is_model_removed(folder, version):
@@ -324,7 +316,7 @@ class Night:
                 and known.result.reasons
                 and result.reasons
             ):
-                self._say(
+                inform(
                     f"Model {version} was held back on {known.date}, and there is nothing new to train on."
                 )
                 return
@@ -336,12 +328,12 @@ class Night:
                 self._clean_models()
 
     def _say_no_training(self, version: int, pointer: Pointer, options: PromoteOptions) -> None:
-        self._say(f"Version {version} has already been trained on. Model {pointer.version} stays in service.")
+        inform(f"Version {version} has already been trained on. Model {pointer.version} stays in service.")
         could_resample = self._config.source == "sampled" and not (
             options.resample or self._config.has_teacher
         )
         if self._recorder.is_started and could_resample and self.entry.model is None:
-            self._say(
+            inform(
                 "To train without new prompts, set refresh.promote.resample, which samples old prompts again."
             )
 
@@ -360,9 +352,7 @@ class Night:
         store_model(folder, ModelRecord(self._date, result))
         if result.status == "held_back":
             self._recorder.update(model=result, reasons=result.reasons)
-            self._console.print(
-                f"[yellow]Held back[/]: model {version}. Model {pointer.version} stays in service."
-            )
+            warn(f"model {version}. Model {pointer.version} stays in service.", label="Held back:")
             self._list(result.reasons)
             return
         base = result.training.base if result.training else None
@@ -370,9 +360,7 @@ class Night:
             folder, pointer, successor(folder, pointer, version, result.path, base), "gate"
         )
         self._recorder.update(model=result, **in_service(folder))
-        self._console.print(
-            f"[green]Promoted[/] model {version}: {words.verbatim(pointer.model)}", soft_wrap=True
-        )
+        emit(Notice(f"model {version}: {pointer.model}", "success", label="Promoted"))
         self._deploy(pointer)
 
     def _roll_back(self, pointer: Pointer, deploys: bool = False) -> bool:
@@ -393,7 +381,7 @@ class Night:
                 serving.check()
                 pointer = put_in_service(folder, before, rollback.model, "rollback")
                 self._recorder.update(rolled_back=message, **in_service(folder))
-                self._warn(message)
+                warn(message)
                 self._add_warnings(message)
                 if deploys:
                     self._deploy(pointer)
@@ -432,18 +420,18 @@ class Night:
             return
         self._enter("deploy")
         try:
-            deploy(self._folder, pointer, self._console)
+            deploy(self._folder, pointer)
             self._deploy_error = None
         except DeployError as error:
             self._deploy_error = error
         self._recorder.update(deploy="deployed" if self._deploy_error is None else "failed")
 
     def _serving(self, what: str) -> AbstractContextManager[Lease]:
-        return serving_lease(self._folder, what, self._console.print, self._config.refresh.lease_seconds)
+        return serving_lease(self._folder, what, inform, self._config.refresh.lease_seconds)
 
     def _clean_models(self) -> None:
         if removed := clean_models(self._folder, self._config):
-            self._say(f"Retention removed {words.count(len(removed), 'old model')}.")
+            inform(f"Retention removed {words.count(len(removed), 'old model')}.")
 
     def _finish(self) -> None:
         if self._deploy_error is not None:
@@ -458,7 +446,7 @@ class Night:
         of_service = service_warning(entry).replace("DIRECTORY", shlex.quote(str(self._folder.root)))
         alerts = [*filter(None, [of_service]), *ratings_warnings(entry)]
         for alert in alerts:
-            self._warn(alert)
+            warn(alert)
         self._recorder.update(
             status=status,
             health=health_of(entry, None if promote is None else promote.stalled_after),
@@ -473,7 +461,7 @@ class Night:
             **in_service(self._folder),
         )
         if text := health_text(self.entry):
-            self._say(text)
+            inform(text)
 
     def _add_warnings(self, *warnings: str) -> None:
         self._recorder.update(warnings=(*self.entry.warnings, *warnings))
@@ -517,12 +505,6 @@ class Night:
             self._recorder.update(**in_service(self._folder))
             self._recorder.start()
 
-    def _say(self, text: str) -> None:
-        self._console.print(text, markup=False, highlight=False, soft_wrap=True)
-
-    def _warn(self, text: str) -> None:
-        self._console.print(text, style="yellow", markup=False, highlight=False, soft_wrap=True)
-
     def _list(self, reasons: tuple[str, ...]) -> None:
         for reason in reasons:
-            self._say(f"  {reason}")
+            inform(f"  {reason}")

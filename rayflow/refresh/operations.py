@@ -14,10 +14,10 @@ from dataclasses import replace
 from typing import Any
 
 import pyarrow.compute as pc
-from rich.console import Console
 
 from rayflow.config.refresh import RefreshOptions
 from rayflow.core import formatting as words
+from rayflow.core.events import inform
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.resolve import check_model_folder
 from rayflow.pipeline.rated_models import raters_objection
@@ -46,11 +46,10 @@ from rayflow.storage.lease import Lease
 from rayflow.storage.paths import Place, as_place
 
 Location = str | os.PathLike[str] | Place
-_QUIET = Console(quiet=True)
 _NUM_LISTED = 20
 
 
-def promote_version(path: Location, version: int | None, console: Console = _QUIET) -> Entry:
+def promote_version(path: Location, version: int | None) -> Entry:
     """Give a version that was held back to the readers.
 
     Raises:
@@ -61,7 +60,7 @@ def promote_version(path: Location, version: int | None, console: Console = _QUI
     folder, entry = RefreshFolder.open(as_place(path)), Entry(action="promote")
     if version is None:
         raise ConfigError("Specify which version to promote: --version N.")
-    with _table_lease(folder, f"promotion of version {version}", console) as lease:
+    with _table_lease(folder, f"promotion of version {version}") as lease:
         record, latest = folder.record(version), folder.latest
         if latest is not None and version <= latest:
             raise ConfigError(
@@ -76,10 +75,10 @@ def promote_version(path: Location, version: int | None, console: Console = _QUI
         lease.check()
         folder.promote(version, by="hand", restores=record.restores)
         Attempt(folder.attempts / record.attempt).finish_days(folder, version)
-    return _done(folder, entry, console, f"Promoted version {version} manually.", table=_current(folder))
+    return _done(folder, entry, f"Promoted version {version} manually.", table=_current(folder))
 
 
-def rollback_table(path: Location, version: int | None = None, console: Console = _QUIET) -> Entry:
+def rollback_table(path: Location, version: int | None = None) -> Entry:
     """Give readers the rows of an earlier promoted version again; by default of the one before the current one.
 
     They get it as a new version, so the highest number in `promoted/` is still the one to read. No data is copied.
@@ -90,7 +89,7 @@ def rollback_table(path: Location, version: int | None = None, console: Console 
         ConfigError: there is no earlier version, or the named one was never promoted.
     """
     folder, entry = RefreshFolder.open(as_place(path)), Entry(action="rollback")
-    with _table_lease(folder, "rollback", console) as lease:
+    with _table_lease(folder, "rollback") as lease:
         before = folder.lineage()
         told = [_restore(folder, _previous(folder) if version is None else version, lease)]
     if undone := [each for each in before if each not in folder.lineage()]:
@@ -98,10 +97,10 @@ def rollback_table(path: Location, version: int | None = None, console: Console 
             f"The next refresh recomputes the prompts of version {', '.join(map(str, undone))}. To drop them "
             "instead: --discard --version N."
         )
-    return _done(folder, entry, console, *told, *_model_advice(folder), table=_current(folder))
+    return _done(folder, entry, *told, *_model_advice(folder), table=_current(folder))
 
 
-def discard_version(path: Location, version: int | None, console: Console = _QUIET) -> Entry:
+def discard_version(path: Location, version: int | None) -> Entry:
     """Drop the rows that a version computed, and do not compute their prompts again unless later data brings them.
 
     Where readers have such rows, they get a new version without them, and with the rows that those had replaced.
@@ -115,7 +114,7 @@ def discard_version(path: Location, version: int | None, console: Console = _QUI
     if version is None:
         raise ConfigError("Specify which version to discard: --version N.")
     table, told = PreferenceTable(folder.table), []
-    with _table_lease(folder, f"discarding version {version}", console) as lease:
+    with _table_lease(folder, f"discarding version {version}") as lease:
         record, lineage = folder.record(version), folder.lineage()
         if record.operation is not None:
             raise ConfigError(
@@ -149,10 +148,10 @@ def discard_version(path: Location, version: int | None, console: Console = _QUI
         f"Discarded version {version} of {record.date}. Its {words.count(len(ids), 'computed prompt')} come back "
         "only if the data of a later refresh has them."
     )
-    return _done(folder, entry, console, dropped, *told, *_model_advice(folder), table=_current(folder))
+    return _done(folder, entry, dropped, *told, *_model_advice(folder), table=_current(folder))
 
 
-def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool, console: Console = _QUIET) -> Entry:
+def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool) -> Entry:
     """Erase rows from the table, its old versions and all working files. Without `is_confirmed`, only list them.
 
     Raises:
@@ -164,14 +163,14 @@ def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool, console: 
         raise ConfigError("--delete needs a text that the rows contain, or a row's id.")
     (folder.lease / "training").mkdir(parents=True, exist_ok=True)
     training = Lease(folder.lease / "training", RefreshOptions().lease_seconds)
-    with _table_lease(folder, "a deletion", console) as lease, training.held("a deletion", console.print):
+    with _table_lease(folder, "a deletion") as lease, training.held("a deletion", inform):
         found = find_rows(folder, wanted)
         if not (found.prompts or found.is_quoted):
             raise ConfigError(f"No row of {folder.root} matches, so nothing was deleted.")
         prompts = words.count(len(found.prompts), "prompt") if found.prompts else "quotes of the text"
         if not is_confirmed:
             for text in list(found.prompts.values())[:_NUM_LISTED]:
-                console.print(f"  {text[-200:]!r}", markup=False, highlight=False, soft_wrap=True)
+                inform(f"  {text[-200:]!r}")
             raise ConfigError(f"Found {prompts}. Nothing was deleted: add --yes to erase them for good.")
         if found.prompts:
             folder.add_deleted(found.keys)
@@ -179,11 +178,11 @@ def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool, console: 
         lost = erase_copies(folder, found)
     if not found.prompts:
         quoted = "Deleted quotes of the text. No stored row has it, but an earlier model may have learned from one."
-        return _done(folder, entry, console, quoted, table=_current(folder))
+        return _done(folder, entry, quoted, table=_current(folder))
     told = [f"Deleted {prompts}. Later refreshes skip them, also if a file still has them."]
     if lost:
         told.append(f"These versions held them, and can no longer be read or restored: {_numbers(lost)}.")
-    return _done(folder, entry, console, *told, _learners(folder, found), table=_current(folder))
+    return _done(folder, entry, *told, _learners(folder, found), table=_current(folder))
 
 
 def _write_without(folder: RefreshFolder, ids: set[str], lease: Lease) -> None:
@@ -228,9 +227,7 @@ def _numbers(versions: list[int]) -> str:
     return ", ".join(map(str, versions))
 
 
-def promote_model(
-    path: Location, version: int | None, console: Console = _QUIET, deploys: bool = True
-) -> Entry:
+def promote_model(path: Location, version: int | None, deploys: bool = True) -> Entry:
     """Put a model in service that was held back, or rolled back.
 
     Raises:
@@ -241,7 +238,7 @@ def promote_model(
     folder = RefreshFolder.open(as_place(path))
     if version is None:
         raise ConfigError("Specify which model to promote: --version N.")
-    with _changing_model(folder, "promote_model", "hand", deploys, console) as change:
+    with _changing_model(folder, "promote_model", "hand", deploys) as change:
         model, record = change.pointer.find(version), read_model(folder, version)
         if model is None and record is None:
             known = ", ".join(str(each.result.version) for each in read_models(folder)) or "none yet"
@@ -254,9 +251,7 @@ def promote_model(
     return change.entry
 
 
-def rollback_model(
-    path: Location, version: int | None = None, console: Console = _QUIET, deploys: bool = True
-) -> Entry:
+def rollback_model(path: Location, version: int | None = None, deploys: bool = True) -> Entry:
     """Put an earlier model in service again; by default the one that the current model replaced. 0 is the initial one.
 
     Raises:
@@ -266,7 +261,7 @@ def rollback_model(
         DeployError: the pointer has changed, and the hook failed.
     """
     folder = RefreshFolder.open(as_place(path))
-    with _changing_model(folder, "rollback_model", "rollback", deploys, console) as change:
+    with _changing_model(folder, "rollback_model", "rollback", deploys) as change:
         pointer = change.pointer
         change.model = pointer.find(pointer.lineage()[0].parent if version is None else version)
         if change.model is None and version is None:
@@ -280,7 +275,7 @@ def rollback_model(
     return change.entry
 
 
-def deploy_model(path: Location, console: Console = _QUIET) -> Entry:
+def deploy_model(path: Location) -> Entry:
     """Run the deploy hook for the model in service, also if it has succeeded before.
 
     Raises:
@@ -290,11 +285,11 @@ def deploy_model(path: Location, console: Console = _QUIET) -> Entry:
     """
     folder, entry = RefreshFolder.open(as_place(path)), Entry(action="deploy")
     required_pointer(folder)
-    with serving_lease(folder, "deployment", console.print):
+    with serving_lease(folder, "deployment", inform):
         if not read_deployment(folder).command:
             raise ConfigError("There is no deploy hook. Set refresh.promote.deploy, and run a refresh.")
         pointer = required_pointer(folder)
-        return _deployed(folder, entry, pointer, console, f"Ran the deploy hook for model {pointer.version}.")
+        return _deployed(folder, entry, pointer, f"Ran the deploy hook for model {pointer.version}.")
 
 
 class _Change:
@@ -307,10 +302,10 @@ class _Change:
 
 @contextmanager
 def _changing_model(
-    folder: RefreshFolder, action: history.Action, by: str, deploys: bool, console: Console
+    folder: RefreshFolder, action: history.Action, by: str, deploys: bool
 ) -> Iterator[_Change]:
     required_pointer(folder)
-    with serving_lease(folder, "a change of the model in service", console.print) as lease:
+    with serving_lease(folder, "a change of the model in service", inform) as lease:
         change = _Change(required_pointer(folder), Entry(action=action))
         yield change
         model, before = change.model, change.pointer
@@ -318,7 +313,7 @@ def _changing_model(
         if model.version == before.version and (before.by, by) == ("rollback", "hand"):
             store_pointer(folder, replace(before, by=by))
             told = f"Model {model.version} stays in service. Refreshes may promote new models again."
-            change.entry = _done(folder, change.entry, console, told)
+            change.entry = _done(folder, change.entry, told)
             return
         if model.version == before.version:
             raise ConfigError(f"Model {model.version} is in service already. --deploy runs its hook again.")
@@ -332,25 +327,23 @@ def _changing_model(
             told += "\nNew models are held back until --promote-model names one of them, or this one."
             told = "\n".join([told, *roll_back_reward(folder, model.version)])
         if not read_deployment(folder).is_due(pointer):
-            change.entry = _done(folder, change.entry, console, told)
+            change.entry = _done(folder, change.entry, told)
         elif deploys:
-            change.entry = _deployed(folder, change.entry, pointer, console, told)
+            change.entry = _deployed(folder, change.entry, pointer, told)
         else:
-            change.entry = _done(
-                folder, change.entry, console, told, "The next refresh runs the deploy hook."
-            )
+            change.entry = _done(folder, change.entry, told, "The next refresh runs the deploy hook.")
 
 
-def _deployed(folder: RefreshFolder, entry: Entry, pointer: Pointer, console: Console, told: str) -> Entry:
+def _deployed(folder: RefreshFolder, entry: Entry, pointer: Pointer, told: str) -> Entry:
     """The entry is stored before the hook runs, which may take long and be interrupted."""
     entry = history.store(folder, _finished(folder, entry, (told,), phase="deploy"))
     try:
-        deploy(folder, pointer, console)
+        deploy(folder, pointer)
     except DeployError as error:
         failed = replace(entry, status="failed", exit_code=1, deploy="failed", reasons=(told, str(error)))
-        announce(None, folder, history.store(folder, failed), console)
+        announce(None, folder, history.store(folder, failed))
         raise
-    return _done(folder, entry, console, told, deploy="deployed")
+    return _done(folder, entry, told, deploy="deployed")
 
 
 def _finished(folder: RefreshFolder, entry: Entry, told: tuple[str, ...], **fields: Any) -> Entry:
@@ -358,16 +351,16 @@ def _finished(folder: RefreshFolder, entry: Entry, told: tuple[str, ...], **fiel
     return replace(entry, status="done", exit_code=0, finished=time.time(), reasons=told, **fields)
 
 
-def _done(folder: RefreshFolder, entry: Entry, console: Console, *told: str, **fields: Any) -> Entry:
+def _done(folder: RefreshFolder, entry: Entry, *told: str, **fields: Any) -> Entry:
     entry = history.store(folder, _finished(folder, entry, told, **fields))
-    console.print("\n".join(told), markup=False, highlight=False, soft_wrap=True)
-    announce(None, folder, entry, console)
+    inform("\n".join(told))
+    announce(None, folder, entry)
     return entry
 
 
 @contextmanager
-def _table_lease(folder: RefreshFolder, what: str, console: Console) -> Iterator[Lease]:
-    with Lease(folder.lease, RefreshOptions().lease_seconds).held(what, console.print) as lease:
+def _table_lease(folder: RefreshFolder, what: str) -> Iterator[Lease]:
+    with Lease(folder.lease, RefreshOptions().lease_seconds).held(what, inform) as lease:
         yield lease
 
 

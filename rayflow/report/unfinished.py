@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from rayflow.core.rows import Responses
 from rayflow.core.schema import from_table, join
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.progress.status_file import StageStatus
+from rayflow.pipeline.progress.events import StageStatus
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
 from rayflow.pipeline.status import read_status

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from rich.console import Console
-
-from rayflow.core.formatting import count, verbatim
+from rayflow.core.events import warn
+from rayflow.core.formatting import count
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.user_code.changes import IGNORE_ADVICE, Changes, CurrentCode, changes_in_words
 from rayflow.storage.artifact import CODE, Artifact
@@ -28,7 +27,7 @@ def edited_rows(study: Study, stages: dict[Place, Changes]) -> list[tuple[str, i
     return [(name, seed) for name, seed in _rows(study) if str(root / name / f"seed-{seed}") in runs]
 
 
-def check_study_code(study: Study, console: Console) -> dict[Place, Changes]:
+def check_study_code(study: Study) -> dict[Place, Changes]:
     """Say what has changed, and what the study does about it; returns `edited_stages`. Nothing is written.
 
     Raises:
@@ -51,7 +50,7 @@ def check_study_code(study: Study, console: Console) -> dict[Place, Changes]:
             f"downstream stages, run with --set on_code_change=recompute. {IGNORE_ADVICE}"
         )
     then = "The results are kept (on_code_change: ignore)." if is_ignored else "They are recomputed."
-    console.print(f"[yellow]{verbatim(what)} {then}[/]", soft_wrap=True, highlight=False)
+    warn(f"{what} {then}")
     return stages
 
 

@@ -6,8 +6,6 @@ import json
 from dataclasses import dataclass, replace
 from typing import Any
 
-from rich.console import Console
-
 from rayflow.config import Config, JobConfig, RunConfig, as_override, load_config, override
 from rayflow.config.evaluate import EvaluateConfig, SideOptions
 from rayflow.config.load import as_settings
@@ -182,12 +180,12 @@ class Study:
             value = value[key]
         return value
 
-    def keep_defaults(self, console: Console) -> Study:
+    def keep_defaults(self) -> Study:
         """The study as its folder has it, where a default has changed since (see `run_dir.keep_defaults`)."""
         kept, study = [], self.config
         for part, config in self.parts().items():
             begun = next(self.config.root.glob(f"{_FOLDERS[part]}/config.yaml"), None)
-            settings = kept_defaults(config, begun, console) if begun else {}
+            settings = kept_defaults(config, begun) if begun else {}
             kept += [f"{part}.{key}={json.dumps(value)}" for key, value in settings.items()]
             if part == "run" and "model" in settings:  # all parts take the study's model
                 study = study.model_copy(update={"model": settings["model"]})

@@ -23,18 +23,16 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 import numpy as np
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
 from rayflow.config import JobConfig
 from rayflow.config.evaluate import EvaluateConfig
-from rayflow.core.formatting import duration, verbatim
+from rayflow.core.events import Notice, Table, emit, emit_all, inform, warn
+from rayflow.core.formatting import duration
 from rayflow.core.rows import PreferencePairs, Scores
 from rayflow.core.schema import view
 from rayflow.errors import ArtifactError, DataError, ModelError
 from rayflow.pipeline.checks.capacity import Need, needs
-from rayflow.pipeline.checks.capacity_table import print_needs
+from rayflow.pipeline.checks.capacity_table import capacity_findings
 from rayflow.pipeline.checks.cluster_gpus import ask_cluster
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.execute import Pipeline, make_runner, make_way
@@ -62,12 +60,10 @@ class StudyRun:
 
     Args:
         study: what to do.
-        console: for the person who waits.
     """
 
-    def __init__(self, study: Study, console: Console) -> None:
+    def __init__(self, study: Study) -> None:
         self._study = study
-        self._console = console
         self._shelf = Shelf()
 
     def run(self) -> None:
@@ -93,15 +89,13 @@ class StudyRun:
                 done += fresh
                 if fresh:
                     left = (time.monotonic() - started) / done * (len(todo) - number)
-                    self._console.print(
-                        f"[bold]{number} of {len(todo)} rows done[/], about {duration(left)} left"
-                    )
+                    emit(Notice(f"{number} of {len(todo)} rows done, about {duration(left)} left", "heading"))
             self._judge_pairs(known)
 
     def _deal_with_edits(self) -> None:
         """Accept the edits of the user's code, or take back the results of the rows that they outdate."""
         study = self._study
-        edited = check_study_code(study, self._console)
+        edited = check_study_code(study)
         if study.config.on_code_change == "ignore":
             accept_code(edited)
             return
@@ -111,7 +105,7 @@ class StudyRun:
     def _make_proxy(self) -> dict[str, str]:
         """The preferences and the reward model, made once; what the words in braces stand for."""
         study = self._study
-        self._console.print("\n[bold]preferences[/]")
+        emit(Notice("\npreferences", "heading"))
         plan = build_run_plan(study.preferences())
         self._run(plan, stages_of_parts(plan, until="select"))
         # Always: written from the same pairs the file is the same, and from others it must not be the old one.
@@ -119,16 +113,16 @@ class StudyRun:
             total = write_pair_groups(plan.artifacts, study.preferences_file)
         else:
             total, _ = write_trl(plan.artifacts, study.preferences_file, keeps_ties=True)
-        self._console.print(f"{total:,} pairs -> {verbatim(study.preferences_file)}")
+        inform(f"{total:,} pairs -> {study.preferences_file}")
         for config in study.proxies().values():
-            self._console.print(f"\n[bold]{config.name}[/]")
+            emit(Notice(f"\n{config.name}", "heading"))
             reward = build_reward_plan(config)
             self._run(reward)
-            self._console.print(write_reward_report(reward)[1])
+            emit(Notice(write_reward_report(reward)[1], "paragraph"))
         return known_words(study)
 
     def _shared(self, known: dict[str, str]) -> JobConfig:
-        self._console.print("\n[bold]samples and scores that all rows share[/]")
+        emit(Notice("\nsamples and scores that all rows share", "heading"))
         return filled(self._study.base(), known)
 
     def _stock(self) -> None:
@@ -149,7 +143,7 @@ class StudyRun:
         model = plan.artifacts["train"].folder / "model"
         measured = study.evaluation(name, seed, str(model), known)
         identity = _identity(study, plan, name, seed, known)
-        self._console.print(f"\n[bold]{study.config.all_rows[name].title}[/], seed {seed}")
+        emit(Notice(f"\n{study.config.all_rows[name].title}, seed {seed}", "heading"))
         times = path.with_suffix(".seconds")
         with stopwatch(times) as spent:
             self._run(plan)
@@ -165,7 +159,7 @@ class StudyRun:
         """Look at every row's pairs with the gold reward, to tell what it learned from."""
         config, found = self._study.config, {}
         scored: dict[str, Plan] = {}  # by what the candidates are made from
-        self._console.print("\n[bold]gold rewards of the candidates[/]")
+        emit(Notice("\ngold rewards of the candidates", "heading"))
         for name in config.all_rows:
             runs = [
                 build_run_plan(filled(self._study.row(name, seed), known)) for seed in config.seeds_of(name)
@@ -180,10 +174,10 @@ class StudyRun:
                 scored[made_from] = gold
             gold = scored[made_from]
             if not all(same_making(run.artifacts["sample"], gold.artifacts["sample"]) for run in runs):
-                self._console.print(
-                    f"[yellow]{name}: its candidates differ from those of {verbatim(gold.config.root)}, which was "
-                    "computed at another time.[/] Remove that directory to score this row's pairs with the gold "
-                    "reward."
+                warn(
+                    "Remove that directory to score this row's pairs with the gold reward.",
+                    label=f"{name}: its candidates differ from those of {gold.config.root}, which was "
+                    "computed at another time.",
                 )
                 continue
             quality = judge_pairs([run.artifacts["pair"] for run in runs], gold.artifacts["score"])
@@ -199,7 +193,7 @@ class StudyRun:
             with open_run(plan.config):
                 make_way(plan, redo)
         self._shelf.fill(plan)
-        Pipeline(plan, make_runner(plan.config), self._console).run(only=only)
+        Pipeline(plan, make_runner(plan.config)).run(only=only)
         self._shelf.add(plan.config.root)
 
     def _tidy(self, plan: Plan) -> None:
@@ -330,12 +324,11 @@ def _rewards(pairs: Artifact, gold: Artifact) -> Iterable[np.ndarray]:
                 yield row.rewards[np.stack(row.pairs)]
 
 
-def dry_run(study: Study, console: Console) -> None:
+def dry_run(study: Study) -> None:
     """Check a study, and print its rows with their seeds and whether each is measured. Starts nothing.
 
     Args:
         study: whose configurations are checked already (see `load_study`).
-        console: to print to.
 
     Raises:
         RayflowError: see `preflight`; also for a row that was measured with another configuration.
@@ -344,11 +337,9 @@ def dry_run(study: Study, console: Console) -> None:
     first = build_run_plan(study.preferences() if config.parts.proxy else study.base())
     preflight(first, only=stages_of_parts(first, until="select"))
     check_results(study)
-    edited = check_study_code(study, console)
+    edited = check_study_code(study)
     outdated = edited_rows(study, edited) if config.on_code_change == "recompute" else []
-    table = Table(box=None, pad_edge=False)
-    for heading in ("row", "title", *(f"seed {seed}" for seed in config.seeds)):
-        table.add_column(heading)
+    rows = []
     measured = 0
     for name, row in config.all_rows.items():
         done = [
@@ -356,17 +347,17 @@ def dry_run(study: Study, console: Console) -> None:
             for seed in config.seeds_of(name)
         ]
         measured += sum(done)
-        table.add_row(Text(name), Text(row.title), *("done" if there else "to do" for there in done))
-    console.print(f"[bold]{config.name}[/]  {verbatim(config.root)}", soft_wrap=True)
+        rows.append((name, row.title, *("done" if there else "to do" for there in done)))
+    inform(f" {config.root}", label=config.name)
     if config.parts.proxy:
-        console.print(f"preferences  {_state(study.preferences_file.exists())}")
-        console.print(f"proxy        {_state(made)}\n")
-    console.print(table)
-    console.print(f"\n{measured} of {len(config.replicates)} rows done.")
-    print_needs(first, _needs(study, first, made), console)
+        inform(f"preferences  {_state(study.preferences_file.exists())}")
+        inform(f"proxy        {_state(made)}\n")
+    emit(Table(("row", "title", *(f"seed {seed}" for seed in config.seeds)), rows))
+    inform(f"\n{measured} of {len(config.replicates)} rows done.")
+    emit_all(capacity_findings(first, _needs(study, first, made)))
     if not made:
         told = "Stages that read the preferences or the proxy can be fully checked only once those exist."
-        console.print(told, soft_wrap=True)
+        inform(told)
 
 
 def _needs(study: Study, preferences: Plan, made: bool) -> list[Need]:

@@ -12,11 +12,12 @@ import pyarrow.parquet as pq
 from rich.console import Console
 
 from rayflow.config import RunConfig
+from rayflow.core.events import inform
 from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.result import say_source
+from rayflow.pipeline.result import source_note
 from rayflow.pipeline.stages.base import read_table
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import ORIGINS, as_group, pair_schema, pair_table, trl_rows
@@ -38,7 +39,7 @@ def export(folder: Place, format: str, output: Place | None, console: Console) -
     if format != "trl":
         raise ConfigError(f"Unknown export format '{format}'. Known: trl.")
     plan = open_plan(folder)
-    say_source(folder, console)
+    inform(source_note(folder))
     if "pair" not in plan.artifacts:
         raise responses_are_given(plan, "pairs", folder)
     assert isinstance(plan.config, RunConfig)

@@ -15,12 +15,13 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from rich.console import Console
 
+from rayflow.core.events import inform
 from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError, ConfigError, ModelError
 from rayflow.models.device_map import bytes_over
 from rayflow.models.resolve import base_of, read_config
 from rayflow.pipeline.plans.stored import open_plan, served_run
-from rayflow.pipeline.result import refuse_unearned, run_of_model, say_result
+from rayflow.pipeline.result import refuse_unearned, result_note, run_of_model
 from rayflow.pipeline.rounds.weights import stored_model
 from rayflow.runtime.hardware import torch_dtype
 from rayflow.storage.paths import Place
@@ -60,7 +61,7 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, con
     plan = open_plan(run_of_model(folder) or served_run(folder))
     trained = plan.artifacts["train"]
     adapter = str(stored_model(trained))
-    say_result(folder, console)
+    inform(result_note(folder))
     base = base_of(adapter)
     if base is None:
         raise ConfigError(f"{folder} has no adapter to merge. Its fully fine-tuned model is in {adapter}.")

@@ -13,7 +13,7 @@ from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from rayflow.core import formatting as words
 from rayflow.core.outcomes import RIGHT_REWARD, TOLERANCE
 from rayflow.errors import ArtifactError
-from rayflow.pipeline.progress.status_file import StageStatus
+from rayflow.pipeline.progress.events import StageStatus
 from rayflow.pipeline.status import begun_stages, lost_node_notes, read_status
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.storage.owner import owner_of

@@ -20,8 +20,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
-
 from rayflow.config import RunConfig
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt
@@ -164,7 +162,7 @@ def run_stream(arguments: argparse.Namespace) -> dict[str, Any]:
         plan = plan_of(arguments, scratch)
         plan.stages["sample"].__class__ = NotesReady
         runner = RayRunner(plan.config.compute, plan.config.root / "logs")
-        Pipeline(plan, runner, Console(quiet=True)).run()
+        Pipeline(plan, runner).run()
         artifacts = [plan.artifacts[name] for name in STAGES[1:]]
         shards = range(artifacts[0].num_shards)
         finished = [[artifact.shards.marker(i).finished for i in shards] for artifact in artifacts]
@@ -194,7 +192,7 @@ def run_bare(arguments: argparse.Namespace) -> dict[str, Any]:
         first = replace(plan, steps=plan.steps[:1])
         from rayflow.pipeline.runners.local import LocalRunner
 
-        Pipeline(first, LocalRunner(plan.config.compute), Console(quiet=True)).run()
+        Pipeline(first, LocalRunner(plan.config.compute)).run()
         stored = first.artifacts["prompts"]
         prompts = [row for i in range(stored.num_shards) for row in from_table(stored.shards.read(i), Prompt)]
     seconds, answers, tokens, read = _sampled(plan.config, prompts)

@@ -15,8 +15,6 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from rich.console import Console
-
 from rayflow.config import ComputeOptions, PoolOptions, PromptSource
 from rayflow.config.run import ReferenceOptions
 from rayflow.core.options import build
@@ -126,9 +124,7 @@ def run_stage(arguments: argparse.Namespace) -> dict[str, Any]:
 
 def _store_prompts(arguments: argparse.Namespace, artifact: Artifact) -> list[Prompt]:
     source = PromptSource(path=arguments.prompts, limit=arguments.num_prompts)
-    PromptStage(name="prompts", source=source, shard_size=8).run(
-        StageContext(artifact, {}, {}, None, Console())
-    )
+    PromptStage(name="prompts", source=source, shard_size=8).run(StageContext(artifact, {}, {}, None))
     return [row for i in range(artifact.num_shards) for row in from_table(artifact.shards.read(i), Prompt)]
 
 

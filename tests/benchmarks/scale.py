@@ -18,8 +18,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
-
 import rayflow
 from rayflow.config import RunConfig
 from rayflow.pipeline.execute import Pipeline, make_runner
@@ -107,7 +105,7 @@ def run_size(arguments: argparse.Namespace, size: int) -> dict[str, Any]:
         whole = build_run_plan(config)
         plan = replace(whole, steps=tuple(step for step in whole.steps if step[-1].name in STAGES))
         begin = time.monotonic()
-        Pipeline(plan, make_runner(config), Console(quiet=True)).run()
+        Pipeline(plan, make_runner(config)).run()
         wall = time.monotonic() - begin
         manifests = {name: plan.artifacts[name].manifest() for name in STAGES}
         markers = {

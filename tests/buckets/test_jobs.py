@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from rich.console import Console
 
 import rayflow
 from rayflow.cluster.render import render
@@ -177,7 +176,7 @@ def test_a_table_is_refreshed_and_trained_on(bucket, tmp_path, tiny_model):
 @pytest.mark.slow
 def test_a_study(bucket, tiny_model):
     study = small(tiny_model, bucket, "seeds=[1]", "rows={rso: {title: RSO}}", "tables={}")
-    StudyRun(study, Console(quiet=True)).run()
+    StudyRun(study).run()
     found = collect(study)
     write(found, study.config.root)
     assert len(found.results) == 2 and "rso" in found.pairs

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import time
 
+from rayflow.core.events import emit
 from rayflow.pipeline.progress import status_file
+from rayflow.pipeline.progress.events import Progress
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.status import read_status
 from tests.pipeline.helpers import with_settings
@@ -17,7 +19,8 @@ def test_a_run_in_a_bucket_is_stopped_running_and_killed(settings, bucket, monke
     root = half_sampled(config)
     assert "stopped at" in (said := status(root)) and "1/3 shards" in said
     monkeypatch.setattr(status_file, "WRITE_S", 0.01)
-    with open_run(config), status_file.published(root, lambda: [SAMPLING]):
+    with open_run(config), status_file.published(root):
+        emit(Progress([SAMPLING], {}, 0.0))
         while not (root / status_file.PROGRESS).is_file():
             time.sleep(0.05)
         found, lock = read_status(str(root)), json.loads((root / ".lock").read_text())

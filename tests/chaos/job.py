@@ -194,10 +194,13 @@ def digests(root: Path) -> dict[str, str]:
 
 
 if __name__ == "__main__":
-    from rich.console import Console
-
     from rayflow.pipeline.execute import Pipeline, make_runner
     from tests.pipeline.helpers import data_plan
 
     given = load_config(sys.argv[1])
-    Pipeline(data_plan(given), make_runner(given), Console()).run()
+    from rich.console import Console
+
+    from rayflow.terminal.listener import printing_to
+
+    with printing_to(Console()):
+        Pipeline(data_plan(given), make_runner(given)).run()

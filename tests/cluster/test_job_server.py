@@ -105,7 +105,7 @@ def test_a_submitted_run_stores_what_a_local_run_stores(head: Head, run_file, tm
     assert done.returncode == 0, done.stdout + done.stderr
     identity = job_id(done.stdout)
     assert re.fullmatch(r"small-[0-9a-f]{12}-1", identity)
-    assert f"{head.url}/#/jobs/{identity}" in done.stdout and "✓ pair" in done.stdout
+    assert f"{head.url}/#/jobs/{identity}" in done.stdout and "✓ select: pair" in done.stdout
     assert done.stdout.rstrip().endswith(f"{identity} SUCCEEDED") and "Warning" not in done.stderr
     config = RunConfig.model_validate(yaml.safe_load(path.read_text()))
     local = config.model_copy(update={"name": "local"})
@@ -121,7 +121,7 @@ def test_a_submitted_run_stores_what_a_local_run_stores(head: Head, run_file, tm
     assert [job["state"] for job in listed if job["id"] == identity] == ["SUCCEEDED"]
     told = json.loads(head.rayflow("status", "small", "--json").stdout)
     assert told["id"] == identity and told["exit_code"] == 0 and told["root"] == str(config.root)
-    assert "✓ pair" in head.rayflow("logs", identity).stdout
+    assert "✓ select: pair" in head.rayflow("logs", identity).stdout
     assert "SUCCEEDED" in head.rayflow("cancel", identity).stdout  # nothing to do
 
     again = until_pairs(head, path, "--wait")

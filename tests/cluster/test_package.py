@@ -73,7 +73,7 @@ def test_what_arrives_runs_there_with_nothing_but_what_was_sent(own: RunConfig, 
     os.remove(own.prompts.train.path)
     env = {k: v for k, v in os.environ.items() if k != "PYTHONPATH"} | {"PYTHONPATH": str(made.folder)}
     code = (
-        "import rayflow, io\nfrom rich.console import Console\n"
+        "import rayflow, io\n"
         f"assert rayflow.__file__.startswith({str(made.folder)!r}), rayflow.__file__\n"
         "from rayflow.cluster.unpack import arrive\narrive()\n"
         "from rayflow.config import load_config\nfrom rayflow.pipeline.plans.run import build_run_plan\n"
@@ -82,7 +82,7 @@ def test_what_arrives_runs_there_with_nothing_but_what_was_sent(own: RunConfig, 
         "e.preflight = lambda *plan: []\n"  # the model is only a name here
         "config = load_config('config.yaml')\nplan = build_run_plan(config)\n"
         "wanted = stages_of_parts(plan, until='select')\n"
-        "Pipeline(plan, LocalRunner(config.compute), Console(quiet=True)).run(only=wanted)\n"
+        "Pipeline(plan, LocalRunner(config.compute)).run(only=wanted)\n"
     )
     done = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, env=env, cwd=made.folder

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import load_config
@@ -86,7 +85,7 @@ def test_collecting_an_evaluation_replaces_its_model_and_keeps_the_others(tiny_m
         | {"sample": {"engine": "fake"}, "compute": {"runner": "local"}}
         | {"benchmarks": [{"name": "ifeval", "path": str(questions), "max_tokens": 8}]}
     )
-    job.run_other(config, Console(quiet=True))
+    job.run_other(config)
     stored = [json.dumps({"key": 7, "model": model, "response": "old"}) for model in ("seed-1", "half")]
     output.write_bytes(gzip.compress("\n".join(stored).encode()))
     monkeypatch.setattr("sys.argv", ["collect.py", str(output), f"half={config.root}"])

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig, load_config
@@ -200,7 +199,7 @@ def trained(folder: Path, model: str) -> dict[str, Any]:
 def test_the_method_runs_from_its_prompts_to_its_report(path, tiny_model, tmp_path, monkeypatch):
     monkeypatch.chdir(ROOT)
     config = small(path, tiny_model, tmp_path)
-    job.run(config, Console(quiet=True))
+    job.run(config)
     rounds = sorted(config.root.glob("round-*")) or [config.root]
     assert len(rounds) == config.rounds.num
     for folder in rounds:
@@ -218,7 +217,7 @@ def test_a_variant_trains_on_what_it_says(name, tiny_model, tmp_path, monkeypatc
     path = ROOT / "jobs" / "configs" / "methods" / "rso.yaml"
     config = small(path, tiny_model, tmp_path, overrides)
     config = config.model_copy(update={"prompts": config.prompts.model_copy(update={"evaluation": None})})
-    job.run(config, Console(quiet=True))
+    job.run(config)
     groups = check(open_plan(config.root), method)
     summary = trained(config.root, tiny_model)
     assert groups == 4 and summary["training"]["last_step"] == config.train.num_epochs * 2

@@ -5,7 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import load_config
@@ -27,7 +26,7 @@ def test_the_shipped_configuration_runs_from_its_pairs_to_its_report(kind, tiny_
     }
     overrides = [f"{key}={value}" for key, value in settings.items()]
     config = load_config(ROOT / f"jobs/configs/reward/{kind}.yaml", overrides, RewardConfig)
-    job.run_other(config, Console(quiet=True))
+    job.run_other(config)
     summary = read_json(config.root / "summary.json")
     assert summary["kind"] == kind
     assert summary["training"]["last_step"] >= 2

@@ -12,18 +12,20 @@ from rich.console import Console
 
 from rayflow.config import RunConfig
 from rayflow.config.reward import RewardConfig
+from rayflow.core.events import emit_all
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, ModelError
 from rayflow.job import run_other
 from rayflow.models.chat.ranker_prompt import RankerPrompt
-from rayflow.pipeline.checks.data import print_data
+from rayflow.pipeline.checks.data import data_findings
 from rayflow.pipeline.checks.models import ranker_warnings
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.plans.reward import build_reward_plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.rewards.models import load_config
 from rayflow.rewards.ranker import RankerReward
+from rayflow.terminal.listener import printing_to
 from tests.pipeline.test_rated_logs import encoder
 from tests.rewards.test_ranker import CHAT, ranker
 
@@ -99,7 +101,7 @@ def plain_probability(path, architecture, first, second):
 )
 def test_a_ranker_learns_both_orders_and_loads_in_transformers(architecture, tmp_path):
     config = training(tmp_path, start(tmp_path, architecture), num_epochs=40 if architecture == "T5" else 5)
-    run_other(config, Console(quiet=True))
+    run_other(config)
     (path,) = tmp_path.glob("ranker/*-train/model")
     reward = ranker(str(path))
     found = reward.judge_orders(PROMPT, RESPONSES, PAIRS)
@@ -125,7 +127,8 @@ def test_a_special_token_in_a_response_stays_text(architecture, token, count, tm
 )
 def test_the_dry_run_reads_both_responses(chosen, told, tmp_path):
     config, said = training(tmp_path, start(tmp_path, "BertForMaskedLM"), chosen), io.StringIO()
-    print_data(preflight(build_reward_plan(config)), Console(file=said))
+    with printing_to(Console(file=said)):
+        emit_all(data_findings(preflight(build_reward_plan(config))))
     assert told in said.getvalue()
 
 

@@ -10,7 +10,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import load_config
@@ -77,16 +76,16 @@ def test_a_test_message_says_who_got_it(cli: Cli, run_config: Path, receiver: Re
 def test_a_stop_is_told_for_what_it_is_and_an_inner_job_is_silent(
     run_config: Path, receiver: Receiver
 ) -> None:
-    config, console = load_config(run_config), Console(quiet=True)
-    with pytest.raises(Terminated), job.announced_job(config, console, False):
+    config = load_config(run_config)
+    with pytest.raises(Terminated), job.announced_job(config, False):
         signal.raise_signal(signal.SIGTERM)
     with (
         pytest.raises(BudgetError),
-        job.announced_job(config, console, False),
-        job.announced_job(config, console, False),
+        job.announced_job(config, False),
+        job.announced_job(config, False),
     ):
         raise BudgetError("Spent.")
-    with pytest.raises(KeyError), job.announced_job(config, console, False):
+    with pytest.raises(KeyError), job.announced_job(config, False):
         raise KeyError("x")
     assert receiver.told() == [("stopped", "sigterm"), ("stopped", "budget"), ("failed", None)]
     assert [each["exit_code"] for each in receiver.events] == [143, 4, 1]
@@ -94,7 +93,7 @@ def test_a_stop_is_told_for_what_it_is_and_an_inner_job_is_silent(
 
 def test_a_job_past_its_limit_is_overdue_and_goes_on(run_config: Path, receiver: Receiver) -> None:
     config = load_config(run_config, ["notify.max_runtime_minutes=0.0001"])
-    with job.announced_job(config, Console(quiet=True), False):
+    with job.announced_job(config, False):
         assert receiver.called.wait(60)
     assert receiver.told() == [("overdue", "runtime"), ("succeeded", None)]
 

@@ -15,6 +15,7 @@ from rayflow.core.options import KindOptions
 from rayflow.errors import DataError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.evaluation import build_evaluation_plan
+from rayflow.terminal.listener import printing_to
 
 NUM_PROMPTS = 8
 
@@ -85,7 +86,8 @@ def evaluation_settings(folder: Path, sft: str, policy: str) -> dict[str, Any]:
 def evaluated(settings: dict[str, Any], force: tuple[str, ...] = ()) -> tuple[Plan, str]:
     """Run it; returns the plan and what was printed."""
     config, text = EvaluateConfig.model_validate(settings), io.StringIO()
-    job.run_other(config, Console(file=text, width=200), force)
+    with printing_to(Console(file=text, width=200)):
+        job.run_other(config, force)
     return build_evaluation_plan(config), text.getvalue()
 
 

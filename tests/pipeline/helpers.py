@@ -14,6 +14,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.runners.local import LocalRunner
+from rayflow.terminal.listener import printing_to
 
 DATA_STAGES = ("prompts", "sample", "score", "select", "pair")
 
@@ -38,7 +39,8 @@ def run_data(
     """Run those stages; returns the plan and what was printed."""
     text = io.StringIO()
     plan = data_plan(config)
-    Pipeline(plan, runner or LocalRunner(config.compute), Console(file=text, width=150)).run(force)
+    with printing_to(Console(file=text, width=150)):
+        Pipeline(plan, runner or LocalRunner(config.compute)).run(force)
     return plan, text.getvalue()
 
 

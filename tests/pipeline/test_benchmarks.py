@@ -31,6 +31,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.sources.read import read
+from rayflow.terminal.listener import printing_to
 from tests.public_data import public_file
 from tests.readme import block
 from tests.refresh.conftest import Nightly
@@ -123,7 +124,8 @@ def configured(settings: dict, tiny_model: str, prompt_file: Path) -> Callable[.
 def run(config: RunConfig | EvaluateConfig, **options: Any) -> str:
     text = io.StringIO()
     start = job.run if isinstance(config, RunConfig) else job.run_other
-    start(config, Console(file=text, width=1000), **options)
+    with printing_to(Console(file=text, width=1000)):
+        start(config, **options)
     return text.getvalue()
 
 

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import json
 
 import numpy as np
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import load_config
@@ -75,9 +73,8 @@ def test_a_prompt_without_a_number_for_a_reward_does_not_count(settings: dict) -
 
 def test_another_selection_solves_it_anew_or_takes_a_number(settings: dict) -> None:
     plan, _ = run_data(with_settings(settings, select=TARGET))
-    quiet = Console(quiet=True)
-    job.reselect(plan.config.root, ["select.beta={kl: 0.2}"], "nearer", quiet)
-    job.reselect(plan.config.root, ["select.beta=0.3"], "typed", quiet)
+    job.reselect(plan.config.root, ["select.beta={kl: 0.2}"], "nearer")
+    job.reselect(plan.config.root, ["select.beta=0.3"], "typed")
     runs = plan.config.root.parent
     betas = {path.parent.name: json.loads(path.read_text()) for path in runs.glob("*/*-beta/manifest.json")}
     assert set(betas) == {f"{number:02d}-beta" for number in (4,)}
@@ -105,5 +102,5 @@ def test_mistakes_are_named_by_their_key(settings: dict, tmp_path, given: str, t
     path = tmp_path / "run.yaml"
     path.write_text(json.dumps(settings))
     with pytest.raises(ConfigError) as error:
-        job.run(load_config(path, [given]), Console(file=io.StringIO()), dry_run=True)
+        job.run(load_config(path, [given]), dry_run=True)
     assert told in str(error.value)

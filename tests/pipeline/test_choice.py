@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import io
 import json
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig
@@ -80,7 +78,7 @@ def test_validation_prompts_without_targets_are_refused_before_time_is_spent(
 ) -> None:
     config = RunConfig.model_validate(settings_of(tmp_path, tiny_model, targets=0))
     with pytest.raises(ConfigError, match=r"valid\.jsonl.*no row.*'target'.*train\.choose\.baseline: sft"):
-        job.run(config, Console(file=io.StringIO()))
+        job.run(config)
     assert not (config.root / "01-prompts").exists()
 
 

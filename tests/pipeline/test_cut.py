@@ -9,7 +9,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from rich.console import Console
 
 from rayflow.config import PoolOptions, PromptSource, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
@@ -233,7 +232,7 @@ def test_an_evaluation_hands_on_how_both_sides_ended(tmp_path: Path, tiny_model:
         "side_by_side": None,
     }
     plan = build_evaluation_plan(EvaluateConfig.model_validate({**settings, **changes}))
-    Pipeline(plan, make_runner(plan.config), Console(quiet=True)).run()
+    Pipeline(plan, make_runner(plan.config)).run()
     stored = tables(plan)
     assert all(reason == "length" for row in stored["policy-sample"] for reason in row["finish_reasons"])
     found = plan.artifacts["measure"].manifest().extra["measures"]["rewards"]["cut"]

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 import yaml
 from pydantic import ValidationError
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig, load_config
@@ -254,7 +253,7 @@ def test_a_run_is_evaluated_by_its_folder(run):
     assert found["policy"] == "small" and found["kl"]["num_prompts"] == 4
     root = plan.config.root
     (root / "report.html").unlink()
-    job.write_report(root, Console(quiet=True))
+    job.write_report(root)
     assert (root / "report.html").exists()
     with pytest.raises(ArtifactError, match="holds an evaluation"):
         open_plan(root)

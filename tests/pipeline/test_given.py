@@ -20,6 +20,7 @@ from rayflow.models.resolve import load_tokenizer
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.terminal.listener import printing_to
 from rayflow.training.dataset import GroupFile
 from rayflow.training.metrics import read_metrics
 from tests.pipeline.conftest import raises
@@ -56,7 +57,7 @@ def plan_of(folder: Path, model: str, rows: list[dict[str, Any]], **changes: Any
 
 
 def run(plan: Plan) -> GroupFile:
-    job.run(plan.config, Console(quiet=True))
+    job.run(plan.config)
     return GroupFile(plan.artifacts["train"].folder / "groups.arrow")
 
 
@@ -110,7 +111,8 @@ def test_a_training_that_goes_on_does_not_trust_damaged_training_data(tmp_path, 
     trained.forget(())  # as if it had not ended
     path.write_bytes(damaged)
     text = io.StringIO()
-    job.run(plan.config, Console(file=text, width=300))
+    with printing_to(Console(file=text, width=300)):
+        job.run(plan.config)
     assert path.read_bytes() == before and "groups.arrow is corrupt" in text.getvalue()
 
 

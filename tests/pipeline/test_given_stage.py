@@ -6,7 +6,6 @@ import json
 from pathlib import Path
 
 from pytest import approx
-from rich.console import Console
 
 from rayflow.config import PromptSource
 from rayflow.core.ids import prompt_id
@@ -31,7 +30,7 @@ def given(folder: Path, rows: list[dict]) -> tuple[list[Responses], float | None
         name="given", inputs=("prompts",), source=PromptSource(path=str(folder / "answers.jsonl"))
     )
     made = Artifact(folder / "given")
-    stage.run(StageContext(made, {}, {"prompts": prompts}, None, Console(quiet=True)))
+    stage.run(StageContext(made, {}, {"prompts": prompts}, None))
     return read_rows([prompts, made], 0, Responses), cut_share([prompts, made])
 
 
@@ -61,5 +60,5 @@ def test_responses_to_a_benchmark_may_quote_its_prompts_without_their_columns(tm
     source = PromptSource(path=written(tmp_path / "answers.jsonl", *answers))
     made = Artifact(tmp_path / "given")
     stage = GivenStage(name="given", inputs=("prompts",), source=source)
-    stage.run(StageContext(made, {}, {"prompts": prompts}, None, Console(quiet=True)))
+    stage.run(StageContext(made, {}, {"prompts": prompts}, None))
     assert [row.responses for row in read_rows([prompts, made], 0, Responses)] == [("x",), ("y",)]

@@ -18,6 +18,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardWorker
+from rayflow.terminal.listener import printing_to
 from rayflow.training.reference import ReferenceScorer
 from tests.pipeline.helpers import DATA_STAGES, tables
 
@@ -54,7 +55,8 @@ def before_training(config: RunConfig) -> Plan:
 def go(plan: Plan, *names: str, runner: Runner | None = None) -> str:
     text = io.StringIO()
     runner = runner or LocalRunner(plan.config.compute)
-    Pipeline(plan, runner, Console(file=text, width=150)).run(only=names or None)
+    with printing_to(Console(file=text, width=150)):
+        Pipeline(plan, runner).run(only=names or None)
     return text.getvalue()
 
 
@@ -67,7 +69,7 @@ def test_one_engine_answers_both_and_stores_what_two_would(evaluated: dict, engi
     told = go(together)
     assert len(engines) == 3
     assert tables(together) == tables(apart)
-    assert [line.split()[1] for line in told.splitlines() if line.startswith("✓")].count("eval-prompts") == 1
+    assert told.count("✓ evaluate: eval-prompts ") == 1
 
 
 def test_another_policy_has_an_engine_of_its_own(evaluated: dict, engines: list[str]) -> None:

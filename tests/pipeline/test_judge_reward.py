@@ -13,11 +13,12 @@ from rich.console import Console
 
 from rayflow.config import RunConfig
 from rayflow.config.evaluate import EvaluateConfig
+from rayflow.core.events import emit_all
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Criteria, Example, Failure, Responses, Scores
 from rayflow.core.schema import to_table, view
 from rayflow.errors import ConfigError
-from rayflow.pipeline.checks.reward_inputs import print_reward_inputs
+from rayflow.pipeline.checks.reward_inputs import reward_input_findings
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plans.evaluation import build_evaluation_plan
 from rayflow.pipeline.plans.run import build_run_plan
@@ -28,6 +29,7 @@ from rayflow.pipeline.stages.rubric import grown_criteria
 from rayflow.pipeline.stages.score import GivenScoreStage, ScoreStage
 from rayflow.report import evaluation_report
 from rayflow.report.criteria import criteria_sections
+from rayflow.terminal.listener import printing_to
 from tests.pipeline.helpers import run_data, tables, with_settings
 from tests.rewards.judge.test_reward import PLEASE
 from tests.rewards.judges import TEXT, TextJudge
@@ -167,7 +169,7 @@ def test_a_group_that_is_sampled_again_keeps_its_criteria(settings):
     )
     plan = build_run_plan(config)
     plan = replace(plan, steps=tuple(step for step in plan.steps[:4]))
-    Pipeline(plan, LocalRunner(config.compute), Console(file=io.StringIO())).run(())
+    Pipeline(plan, LocalRunner(config.compute)).run(())
     grown = tables(plan)["rescore-1"]
     assert grown
     for row in grown:
@@ -204,7 +206,7 @@ def evaluate(tmp_path, tiny_model, rows, reward, name="evaluation"):
         }
     )
     plan = build_evaluation_plan(config)
-    Pipeline(plan, LocalRunner(config.compute), Console(file=io.StringIO())).run(())
+    Pipeline(plan, LocalRunner(config.compute)).run(())
     return plan
 
 
@@ -297,6 +299,7 @@ def test_the_plan_knows_the_judges_engine_and_the_dry_run_its_context(settings):
     assert (used.models, used.precision, used.engine.tensor_parallel_size) == (("judge",), "float32", 2)
     short = {"kind": "judge", "judge": LOCAL["judge"] | {"engine": {"kind": "fake", "max_model_len": 64}}}
     printed = io.StringIO()
-    print_reward_inputs(build_run_plan(with_settings(settings, reward=short)), Console(file=printed))
+    with printing_to(Console(file=printed)):
+        emit_all(reward_input_findings(build_run_plan(with_settings(settings, reward=short))))
     assert "the expected value of its label" in printed.getvalue()
     assert "has a context of 64 tokens, which about 10 of the first 10 prompts" in printed.getvalue()

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from rich.console import Console
 from typer.main import get_command
 
 from rayflow import job
@@ -59,10 +58,10 @@ def test_a_run_whose_responses_are_all_tied_stops_behind_its_pairs(settings: dic
     config = with_settings(settings, reward=EVEN, model=tiny_model)
     for _ in range(2):  # going on with it says the same
         with pytest.raises(StageError, match="no preference pair to train on: .* Nothing after .*05-pair"):
-            job.run(config, Console(quiet=True))
+            job.run(config)
     assert (config.root / "05-pair" / "manifest.json").exists()
     assert not (config.root / "06-reference").exists()
-    job.run(config, Console(quiet=True), until="select")  # for who wants to look at what there is
+    job.run(config, until="select")  # for who wants to look at what there is
 
 
 def error_of(settings: dict, **changes: Any) -> str:

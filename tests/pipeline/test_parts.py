@@ -162,7 +162,6 @@ def test_a_part_takes_further_options_of_run(
 
 
 def test_a_part_whose_input_is_missing_starts_nothing(config: RunConfig) -> None:
-    from rich.console import Console
 
     from rayflow.pipeline.execute import Pipeline
 
@@ -174,4 +173,4 @@ def test_a_part_whose_input_is_missing_starts_nothing(config: RunConfig) -> None
             pass
 
     with pytest.raises(ArtifactError, match="01-prompts is not finished"):
-        Pipeline(build_run_plan(config), Runner(), Console(quiet=True)).run(only=["score"])
+        Pipeline(build_run_plan(config), Runner()).run(only=["score"])

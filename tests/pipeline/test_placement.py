@@ -9,7 +9,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import ComputeOptions, NodeOptions, PoolOptions, RunConfig
@@ -160,7 +159,7 @@ def test_a_dry_run_knows_what_the_ray_of_this_machine_will_hold(
     compute = {"runner": "ray", **compute}
     config = RunConfig.model_validate({**settings, "model": tiny_model, "compute": compute})  # noqa: F811
     if refused is None:
-        job.run(config, Console(quiet=True), dry_run=True)
+        job.run(config, dry_run=True)
         return
     with pytest.raises(ConfigError, match=refused):
-        job.run(config, Console(quiet=True), dry_run=True)
+        job.run(config, dry_run=True)

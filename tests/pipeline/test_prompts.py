@@ -7,7 +7,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from rich.console import Console
 
 from rayflow.config import PromptSource, RunConfig
 from rayflow.core.rows import Example, Prompt
@@ -46,7 +45,7 @@ def stage(path: Path, writes: type[Prompt], **settings: object) -> PromptStage:
 
 def stored(path: Path, writes: type[Prompt], **settings: object) -> Artifact:
     artifact = Artifact(path.parent / f"01-{writes.__name__}")
-    stage(path, writes, **settings).run(StageContext(artifact, {}, {}, None, Console()))
+    stage(path, writes, **settings).run(StageContext(artifact, {}, {}, None))
     artifact.commit(0.0, 0.0)
     return artifact
 
@@ -132,7 +131,7 @@ def many(path: Path, rows: list[object], shard_size: int = 2) -> PromptStage:
 
 def run(made: PromptStage, folder: Path) -> Artifact:
     artifact = Artifact(folder)
-    made.run(StageContext(artifact, {"id": 1}, {}, None, Console()))
+    made.run(StageContext(artifact, {"id": 1}, {}, None))
     return artifact
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig
@@ -72,9 +71,8 @@ def same(prompt: str, response: str) -> float:
 
 def test_selecting_again_measures_again(settings: dict) -> None:
     plan, _ = run_data(RunConfig.model_validate(settings))
-    console = Console(quiet=True)
     changes = ["select={kind: threshold, scale: global, threshold: 0.5}", "max_failed_fraction=1"]
-    job.reselect(plan.config.root, changes, "again", console)
+    job.reselect(plan.config.root, changes, "again")
     direct, _ = run_data(with_rule(settings, MEASURED, name="direct"))
     again = Artifact(plan.config.root.parent / "again" / "05-select")
     rows = [row for i in range(again.num_shards) for row in again.shards.read(i).to_pylist()]

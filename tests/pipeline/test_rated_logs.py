@@ -12,15 +12,17 @@ import rayflow
 from rayflow.config import PromptSource
 from rayflow.config.refresh import GateOptions
 from rayflow.config.reward import RewardConfig
+from rayflow.core.events import emit_all
 from rayflow.core.rows import GivenPrompt
 from rayflow.job import run_other
 from rayflow.models.chat.special_tokens import token_ids
 from rayflow.models.chat.template import AS_GIVEN
-from rayflow.pipeline.checks.data import Looked, print_data, surveyed
+from rayflow.pipeline.checks.data import Looked, data_findings, surveyed
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.reward_model import PreferenceStage
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.terminal.listener import printing_to
 from tests.pipeline.test_episodes import CHATML, given, with_template, write
 from tests.sources.test_logs import TRACED, vote
 
@@ -139,7 +141,7 @@ def test_an_encoder_learns_a_reward_from_votes(architecture, tmp_path):
         "train": {"learning_rate": 1e-2, "batch_size": 1, "precision": "float32"},
         "compute": {"runner": "local"},
     }
-    run_other(RewardConfig.model_validate(settings), Console(quiet=True))
+    run_other(RewardConfig.model_validate(settings))
     (path,) = tmp_path.glob("reward/*-train/model")
     tokenizer = transformers.AutoTokenizer.from_pretrained(path)
     inputs = tokenizer(
@@ -153,9 +155,10 @@ def test_the_dry_run_reads_as_an_encoder_does(tmp_path):
     rows = [{"prompt": "A", "chosen": "Good " * length, "rejected": "Bad"} for length in (1, 70)]
     source = PromptSource(**write(tmp_path / "pairs.jsonl", rows))
     seen, said = surveyed(PreferenceStage(name="prompts", source=source, shard_size=1)), io.StringIO()
-    print_data(
-        [Looked(source, seen, encoder(tmp_path / "bert", "BertForMaskedLM"), AS_GIVEN)], Console(file=said)
-    )
+    with printing_to(Console(file=said)):
+        emit_all(
+            data_findings([Looked(source, seen, encoder(tmp_path / "bert", "BertForMaskedLM"), AS_GIVEN)])
+        )
     assert "[CLS] a [SEP] good [SEP]" in said.getvalue()
     assert (
         "cannot read 1 of the first 2 usable rows: a prompt with its response has more than 64"

@@ -28,6 +28,7 @@ from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.reference import PairedTokens, ReferenceStage, SampledTokens
 from rayflow.pipeline.stages.train import _group
 from rayflow.storage.files import read_json
+from rayflow.terminal.listener import printing_to
 from rayflow.training.dataset import GroupFile, TrainingGroup
 from rayflow.training.global_batch import loss_inputs
 from rayflow.training.pack import pack
@@ -56,7 +57,7 @@ def settings(settings: dict, tiny_model: str) -> dict:
 def run(settings: dict, **reference: object) -> Plan:
     merged = {**settings, "reference": {**settings["reference"], **reference}}
     plan = build_run_plan(RunConfig.model_validate(merged))
-    job.run(plan.config, Console(quiet=True))
+    job.run(plan.config)
     return plan
 
 
@@ -141,13 +142,14 @@ def test_a_model_that_reads_the_prompt_for_every_response_is_reported_with_the_r
     monkeypatch.setattr("rayflow.models.prefix_sharing.SHARED_FAMILIES", frozenset({"another"}))
     text = io.StringIO()
     plan = build_run_plan(RunConfig.model_validate(settings))
-    job.run(plan.config, Console(file=text, width=500))
+    with printing_to(Console(file=text, width=500)):
+        job.run(plan.config)
     reason = "model family 'llama' is not among the tested ones (another)"
     assert f"Training runs without prefix sharing: {reason}." in text.getvalue()
     assert any(reason in note for note in read_json(plan.config.root / "summary.json")["notes"])
     monkeypatch.undo()
     shared = build_run_plan(RunConfig.model_validate({**settings, "name": "shared"}))
-    job.run(shared.config, Console(quiet=True))
+    job.run(shared.config)
     assert not any(
         "prefix sharing" in note for note in read_json(shared.config.root / "summary.json")["notes"]
     )
@@ -189,7 +191,7 @@ def test_of_a_sampler_that_spares_log_probabilities_only_those_that_are_read_are
     for name in ("prompts", "sample"):
         shutil.rmtree(again.artifacts[name].folder)
         shutil.copytree(plan.artifacts[name].folder, again.artifacts[name].folder)
-    job.run(again.config, Console(quiet=True), force=("reference",))
+    job.run(again.config, force=("reference",))
     for (reference, _, _), (expected, _, _) in zip(of_accepted(again), rows, strict=True):
         np.testing.assert_allclose(reference, expected, atol=1e-3)
 

@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig
@@ -49,7 +48,7 @@ def finish(config: RunConfig, runner: Runner | None = None) -> Plan:
     whole = build_run_plan(config)
     steps = tuple(step for step in whole.steps if step[0].name not in ("reference", "train"))
     plan = replace(whole, steps=steps)
-    Pipeline(plan, runner or LocalRunner(config.compute), Console(quiet=True)).run()
+    Pipeline(plan, runner or LocalRunner(config.compute)).run()
     return plan
 
 
@@ -207,7 +206,7 @@ def test_verify_holds_each_stage_against_its_own_shards(settings: dict) -> None:
     whole = build_run_plan(config)
     steps = tuple(step for step in whole.steps if step[0].name in ("prompts", "sample", "score"))
     first = replace(whole, steps=steps)
-    Pipeline(first, LocalRunner(config.compute), Console(quiet=True)).run()
+    Pipeline(first, LocalRunner(config.compute)).run()
     assert all(finding.whole for finding in verify(whole))  # killed before anything was drawn again
     plan = finish(config)
     before = tables(plan)
@@ -289,7 +288,7 @@ def test_what_cannot_be_asked_for_is_refused(settings: dict, tmp_path) -> None:
         finish(scarce(settings, select={**TOO_MANY, "num_accepted": 49}))
     plan = finish(scarce(settings))
     with pytest.raises(ConfigError, match="cannot sample again"):
-        job.reselect(plan.config.root, ["select.beta=0.3"], "again", Console(quiet=True))
+        job.reselect(plan.config.root, ["select.beta=0.3"], "again")
 
 
 def test_more_draws_are_no_part_of_what_other_runs_are(settings: dict) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,7 +9,6 @@ from unittest import mock
 
 import numpy as np
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import ComputeOptions, RunConfig
@@ -57,7 +55,7 @@ class Reloading(FakeEngine):
 
 def run(settings, **changes):  # noqa: F811
     config = RunConfig.model_validate(settings | changes)
-    job.run(config, Console(file=io.StringIO()))
+    job.run(config)
     return [open_plan(config.root / f"round-{number + 1}") for number in range(config.rounds.num)]
 
 

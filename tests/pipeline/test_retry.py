@@ -21,6 +21,7 @@ from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.storage.files import read_json
+from rayflow.terminal.listener import printing_to
 from rayflow.tools.verify import verify
 from tests.pipeline.helpers import tables
 from tests.pipeline.outage import Outage, with_outage
@@ -32,7 +33,8 @@ def run(settings: dict, **arguments: Any) -> tuple[Plan, str]:
     """The stages before the reference; returns their plan and what was printed."""
     whole, text = build_run_plan(RunConfig.model_validate(settings)), io.StringIO()
     plan = replace(whole, steps=tuple(s for s in whole.steps if s[0].name not in ("reference", "train")))
-    Pipeline(plan, make_runner(plan.config), Console(file=text, width=300)).run(**arguments)
+    with printing_to(Console(file=text, width=300)):
+        Pipeline(plan, make_runner(plan.config)).run(**arguments)
     return plan, text.getvalue()
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import shutil
 import sys
 from collections.abc import Callable
@@ -10,7 +9,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig
@@ -96,8 +94,7 @@ def test_selecting_again_after_a_new_scoring_selects_from_the_new_scores(
     changeable: RunConfig, another_reward: Callable[[], None]
 ) -> None:
     def chosen() -> list[list[int]]:
-        quiet = Console(file=io.StringIO())
-        job.reselect(changeable.root, ["select.beta=0.01"], "again", quiet)
+        job.reselect(changeable.root, ["select.beta=0.01"], "again")
         plan = build_run_plan(stored_config(changeable.root.parent / "again", RunConfig))
         return [row["accepted"] for row in tables(data_plan(plan.config))["select"]]
 
@@ -117,7 +114,7 @@ def test_selecting_again_needs_no_gpu_that_sampling_had(config: RunConfig) -> No
     for stage in ("sample", "score"):
         stored["compute"][stage]["num_gpus"] = 1
     (config.root / "config.yaml").write_text(yaml.safe_dump(stored))
-    job.reselect(config.root, ["select.beta=0.5"], "again", Console(file=io.StringIO()))
+    job.reselect(config.root, ["select.beta=0.5"], "again")
     assert (config.root.parent / "again" / "05-pair" / "manifest.json").exists()
 
 

@@ -17,6 +17,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.rounds.configs import checked_rounds, round_config
 from rayflow.storage.files import read_json
+from rayflow.terminal.listener import printing_to
 from tests.pipeline.helpers import tables
 
 
@@ -37,7 +38,8 @@ def settings(settings: dict, tiny_model: str) -> dict:
 def run(settings: dict, **rounds: Any) -> tuple[Path, str]:
     config = RunConfig.model_validate({**settings, "rounds": {**settings["rounds"], **rounds}})
     text = io.StringIO()
-    job.run(config, Console(file=text, width=150))
+    with printing_to(Console(file=text, width=150)):
+        job.run(config)
     return config.root, text.getvalue()
 
 
@@ -125,13 +127,13 @@ def test_a_round_that_cannot_work_is_refused_before_the_first(
 ) -> None:
     rounds = {"num": 2, "resample": False, "overrides": overrides}
     with pytest.raises(ConfigError, match=said):
-        job.run(RunConfig.model_validate({**settings, "rounds": rounds}), Console(quiet=True), dry_run=True)
+        job.run(RunConfig.model_validate({**settings, "rounds": rounds}), dry_run=True)
 
 
 def test_rounds_that_share_their_samples_may_differ_in_the_rest(settings: dict) -> None:
     both = {"sample.temperature": 1.0}
     rounds = {"num": 2, "resample": False, "overrides": [both, {**both, "select.num_accepted": 2}]}
-    job.run(RunConfig.model_validate({**settings, "rounds": rounds}), Console(quiet=True), dry_run=True)
+    job.run(RunConfig.model_validate({**settings, "rounds": rounds}), dry_run=True)
 
 
 def test_a_block_of_a_rounds_overrides_leaves_the_rest_of_the_block_as_it_is(settings: dict) -> None:
@@ -177,7 +179,8 @@ def test_the_samplers_log_probs_are_refused_where_a_later_reference_is_another_p
 def test_a_dry_run_shows_the_first_round(settings: dict) -> None:
     config = RunConfig.model_validate(settings)
     text = io.StringIO()
-    job.run(config, Console(file=text, width=150), dry_run=True)
+    with printing_to(Console(file=text, width=150)):
+        job.run(config, dry_run=True)
     assert "round-1" in text.getvalue()
     assert "Round 1 of 2. The others were checked too" in text.getvalue()
     assert not config.root.exists()
@@ -205,7 +208,7 @@ def test_the_directory_of_rounds_opens_as_its_best_round(finished: tuple) -> Non
 
 def test_a_new_selection_has_the_baseline_s_answers_already(settings: dict) -> None:
     root, _ = run({**settings, "rounds": {}}, num=1)
-    job.reselect(root, ["select.beta=1.5"], "again", Console(quiet=True))
+    job.reselect(root, ["select.beta=1.5"], "again")
     made = {path.parent.name for path in root.with_name("again").glob("*/manifest.json")}
     baseline = {"08-eval-prompts", "09-eval-sample-sft", "10-eval-score-sft"}
     baseline |= {"14-drift-prompts", "15-drift-sample-start", "16-drift-logprobs"}

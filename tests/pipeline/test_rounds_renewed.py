@@ -15,6 +15,7 @@ from rayflow.errors import ArtifactError
 from rayflow.pipeline.rounds import job_dir
 from rayflow.pipeline.rounds.renewal import renew
 from rayflow.storage.files import read_json
+from rayflow.terminal.listener import printing_to
 
 
 @pytest.fixture
@@ -32,7 +33,8 @@ def settings(settings: dict, tiny_model: str) -> dict:
 def run(settings: dict, *force: str, **rounds: Any) -> tuple[Path, str]:
     config = RunConfig.model_validate({**settings, "rounds": {**settings["rounds"], **rounds}})
     text = io.StringIO()
-    job.run(config, Console(file=text, width=300), force)
+    with printing_to(Console(file=text, width=300)):
+        job.run(config, force)
     return config.root, text.getvalue()
 
 

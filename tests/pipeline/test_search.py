@@ -24,6 +24,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.search import SearchStage
 from rayflow.report.run_report import collect, typical_sample
+from rayflow.terminal.listener import printing_to
 from rayflow.tools.verify import verify
 from rayflow.training.dataset import GroupFile
 from tests.pipeline.helpers import tables
@@ -276,7 +277,8 @@ def test_the_dry_run_gives_the_cost_of_the_search(tmp_path, tiny_model) -> None:
         RunConfig.model_validate(settings_of(tmp_path, tiny_model, learning_rate="auto")),
         io.StringIO(),
     )
-    job.run(config, Console(file=output, width=200), dry_run=True)
+    with printing_to(Console(file=output, width=200)):
+        job.run(config, dry_run=True)
     assert (
         "up to 5 trainings, beginning near 9e-04, on the same samples and scores. Each model or average generates 16 "
         "responses to 4 prompts set aside from training, and each training reads up to 40 responses. Sampling "

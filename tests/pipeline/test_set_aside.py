@@ -11,6 +11,7 @@ from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.terminal.listener import printing_to
 from tests.sources.test_holdout import COPIES, chat, questions, written
 
 pytestmark = pytest.mark.long
@@ -30,9 +31,8 @@ def set_aside(tmp_path, model, rows, **settings):
         }
     )
     plan, said = build_run_plan(config), io.StringIO()
-    Pipeline(plan, LocalRunner(config.compute), Console(file=said, width=200)).run(
-        only=["prompts", "valid-prompts"]
-    )
+    with printing_to(Console(file=said, width=200)):
+        Pipeline(plan, LocalRunner(config.compute)).run(only=["prompts", "valid-prompts"])
     return read_rows([plan.artifacts["valid-prompts"]], 0, Prompt), said.getvalue()
 
 

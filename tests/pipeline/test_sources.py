@@ -281,7 +281,7 @@ def test_a_retry_asks_only_the_source_that_failed(settings: dict, server: StandI
     before = tables(plan)
     assert len(before["pair"]) == NUM_PROMPTS - 1
     server.before, paid = lambda body, _: None, len(server.paid)
-    Pipeline(plan, LocalRunner(plan.config.compute), QUIET).run(retry_failed=True)
+    Pipeline(plan, LocalRunner(plan.config.compute)).run(retry_failed=True)
     after = tables(plan)
     assert [input_of(body) for body in server.paid[paid:]] == ["review 4"]
     assert len(after["pair"]) == NUM_PROMPTS and after["sample-policy"] == before["sample-policy"]
@@ -297,7 +297,7 @@ def test_one_teacher_is_asked_again_for_short_prompts(settings: dict, server: St
     }
     config = taught(settings, server, 2, reward=settings["reward"], select=select, max_failed_fraction=1.0)
     plan = build_run_plan(config)
-    Pipeline(plan, LocalRunner(config.compute), QUIET).run(only=plan.needed(["rescore-1"]))
+    Pipeline(plan, LocalRunner(config.compute)).run(only=plan.needed(["rescore-1"]))
     row = plan.artifacts["sample"].shards.read(0).to_pylist()[0]
     assert row["origins"] == ["big"] * 4 and len(set(row["responses"])) == 4
 

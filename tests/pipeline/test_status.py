@@ -17,11 +17,14 @@ from typer.testing import CliRunner
 from rayflow.cli.app import app
 from rayflow.cluster.job_server import Job
 from rayflow.config import RunConfig
+from rayflow.core.events import emit
 from rayflow.errors import ArtifactError, JobError
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.progress import status_file
-from rayflow.pipeline.progress.status_file import PROGRESS, StageStatus, note_lost_node, published
+from rayflow.pipeline.progress.events import Progress, StageStatus
+from rayflow.pipeline.progress.status_file import PROGRESS, note_lost_node, published
+from rayflow.pipeline.progress.status_log import read_log
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.status import read_status
 from rayflow.runtime.processes import this_process
@@ -52,7 +55,8 @@ def test_a_run_is_stopped_running_and_killed(config: RunConfig, monkeypatch: pyt
         "stopped at" in said and "sample     unfinished  1/3 shards" in said and "train      pending" in said
     )
     monkeypatch.setattr(status_file, "WRITE_S", 0.01)
-    with open_run(config), published(root, lambda: [SAMPLING]):
+    with open_run(config), published(root):
+        emit(Progress([SAMPLING], {}, 0.0))
         note_lost_node(root / "logs", "Node 1234 was lost.")
         while not (root / PROGRESS).exists():
             time.sleep(0.01)
@@ -140,6 +144,16 @@ def test_a_job_on_a_cluster_is_read_from_its_output(monkeypatch: pytest.MonkeyPa
     assert "640/1,200 prompts, 2.50 prompts/s, 12,000 tokens/s, 3 min 44 s left" in status("small")
     job = replace(job, state="FAILED", ended=9.0, exit_code=1)
     assert "exit code 1" in (said := status("small")) and " left\n" not in said
+
+
+def test_a_stage_is_read_from_behind_the_name_of_its_step() -> None:
+    output = "✓ select: pair 8 rows, 0.1 s\n  test baseline: eval-sample-sft 3/8; test baseline: eval-score-sft 1/8\n"
+    stages, _ = read_log(output, is_running=True)
+    assert [(each.name, each.done) for each in stages] == [
+        ("pair", 8),
+        ("eval-sample-sft", 3),
+        ("eval-score-sft", 1),
+    ]
 
 
 def test_a_plain_name_is_a_directory_where_no_cluster_answers(

@@ -28,6 +28,7 @@ from rayflow.pipeline.plans.reward import build_reward_plan
 from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.reward_model import JudgedRow
+from rayflow.terminal.listener import printing_to
 from rayflow.tools.export import export
 from rayflow.training.dataset import GroupFile
 from rayflow.training.job import TrainJob
@@ -42,7 +43,8 @@ EPOCHS = {"classifier": 3, "ranker": 12}
 def trained(settings: dict[str, Any], force: tuple[str, ...] = ()) -> tuple[Plan, str]:
     """Run it; returns the plan and what was printed."""
     config, text = RewardConfig.model_validate(settings), io.StringIO()
-    job.run_other(config, Console(file=text, width=200), force)
+    with printing_to(Console(file=text, width=200)):
+        job.run_other(config, force)
     return build_reward_plan(config), text.getvalue()
 
 
@@ -359,7 +361,7 @@ def test_the_resolved_configuration_reads_back_as_itself(runs):
 def test_a_report_can_be_written_anew_and_other_commands_say_what_this_folder_is(runs, tmp_path):
     root = runs["classifier"][1].config.root
     (root / "report.html").unlink()
-    job.write_report(root, Console(quiet=True))
+    job.write_report(root)
     assert (root / "report.html").exists()
     for refused in (
         lambda: export(root, "trl", None, Console(quiet=True)),

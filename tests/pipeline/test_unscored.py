@@ -114,8 +114,8 @@ def test_the_report_the_export_and_the_diagnosis_say_that_there_are_no_rewards(
     with pytest.raises(ConfigError, match="no beta to choose[\\s\\S]*score=always"):
         diagnose(plan.config.root, Console(quiet=True))
     with pytest.raises(ConfigError, match="has no rewards, and this selection"):
-        job.reselect(plan.config.root, ["select.kind=top_k"], "again", Console(quiet=True))
-    job.reselect(plan.config.root, ["select.num_accepted=3"], "fewer", Console(quiet=True))
+        job.reselect(plan.config.root, ["select.kind=top_k"], "again")
+    job.reselect(plan.config.root, ["select.num_accepted=3"], "fewer")
     assert {p.name for p in (plan.config.root.parent / "fewer").glob("0*")} >= {"03-select", "04-pair"}
 
 

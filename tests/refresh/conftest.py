@@ -18,6 +18,7 @@ from rayflow.config.refresh import RefreshConfig
 from rayflow.refresh import commands
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.terminal.listener import printing_to
 from tests.refresh.engines import asked
 
 DAYS = [f"2026-11-{day:02d}" for day in range(1, 29)]
@@ -63,7 +64,8 @@ class Nightly:
     def run(self, day: str, *settings: str) -> int:
         """Refresh; returns the exit code. What was printed is in `said`."""
         text = io.StringIO()
-        code = commands.refresh(self.config(*settings), day, Console(file=text, width=200))
+        with printing_to(Console(file=text, width=200)):
+            code = commands.refresh(self.config(*settings), day)
         self.said = text.getvalue()
         return code
 

@@ -14,8 +14,6 @@ import sys
 import threading
 import time
 
-from rich.console import Console
-
 from rayflow.config import load_config
 from rayflow.config.refresh import RefreshConfig
 from rayflow.refresh import commands
@@ -62,7 +60,7 @@ def main(path: str, day: str, moment: str) -> None:
         return version
 
     PreferenceTable.replace = watched
-    commands.refresh(config, day, Console(quiet=True))
+    commands.refresh(config, day)
     print(seen[0])
 
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from rich.console import Console
 
 from rayflow.config import PromptSource
 from rayflow.core.rows import Prompt
@@ -67,7 +66,7 @@ def test_only_a_column_that_the_reward_reads_computes_a_row_again(verified: Nigh
     (row,) = (row for row in verified.rows() if row["prompt"] == "Topic 11?")
     assert json.loads(row["metadata"]) == {"rule": ALL_RIGHT, "note": "b"} and set(row["rewards"]) == {1.0}
 
-    commands.export_version(verified.root.root, None, tmp_path / "groups", "groups", Console(quiet=True))
+    commands.export_version(verified.root.root, None, tmp_path / "groups", "groups")
     exported = {
         row.prompt: row for row in read(PromptSource(path=str(tmp_path / "groups/data"), layout="groups"))
     }

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from rich.console import Console
 from typer.testing import CliRunner
 
 from rayflow.cli.app import app
@@ -51,7 +50,7 @@ class Daily(Nightly):
     def night(self, day: int, names: Iterable | None = None, *settings: str, **flags: bool) -> Entry:
         if names is not None:
             self.bring(day, names)
-        return run_night(self.config(*settings), DAYS[day], Console(quiet=True), **flags)
+        return run_night(self.config(*settings), DAYS[day], **flags)
 
     def todo(self) -> dict[str, int]:
         return self.root.records()[-1].counts["todo"]

@@ -7,7 +7,6 @@ import shutil
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
 from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError
 from rayflow.pipeline.plans.run import build_run_plan
@@ -314,7 +313,7 @@ def test_a_newcomer_never_displaces_the_prompt_it_resembles(nightly: Nightly) ->
 
 
 def test_a_dry_run_says_what_would_be_done_and_leaves_nothing(nightly: Nightly) -> None:
-    assert commands.refresh(nightly.config(), DAYS[0], Console(quiet=True), dry_run=True) == 0
+    assert commands.refresh(nightly.config(), DAYS[0], dry_run=True) == 0
     assert not nightly.root.root.exists() and nightly.asked() == []
 
 
@@ -399,7 +398,7 @@ def test_mistakes_are_sentences(nightly: Nightly) -> None:
         nightly.write([1])
         nightly.run(DAYS[0], "name=taken")
     with pytest.raises(ArtifactError, match="is not a table directory"):
-        commands.refresh(nightly.config("name=taken"), DAYS[0], Console(quiet=True), dry_run=True)
+        commands.refresh(nightly.config("name=taken"), DAYS[0], dry_run=True)
     assert len(list((nightly.folder / "runs" / "taken").iterdir())) == 1
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from rich.console import Console
 
 from rayflow.errors import ConfigError
 from rayflow.refresh import commands
@@ -13,7 +12,7 @@ FLAKY = ("reward.function=tests.refresh.engines:flaky", "refresh.gate.max_failur
 
 
 def retry(nightly: Nightly, day: str, *settings: str) -> int:
-    return commands.refresh(nightly.config(*FLAKY, *settings), day, Console(quiet=True), retry_failed=True)
+    return commands.refresh(nightly.config(*FLAKY, *settings), day, retry_failed=True)
 
 
 def test_the_failed_prompts_are_scored_from_their_stored_responses(

@@ -14,7 +14,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from rich.console import Console
 
 from rayflow.cli.app import main
 from rayflow.losses.sigmoid_norm import SigmoidNorm
@@ -129,7 +128,7 @@ def test_seven_nights(
             loss = (
                 [f"train.loss={{kind: '{__name__}:WrongSign', gamma: -0.1}}"] if what == "worse model" else []
             )
-            run_night(nightly.config(*loss), day, Console(quiet=True))
+            run_night(nightly.config(*loss), day)
         entry = next((each for each in history.entries(folder) if each.date == day), None)
         told = [f"{each['event']} ({each['date'][5:]})" for each in receiver.events[heard:]]
         mornings.append((what, entry, folder.latest, len(nightly.rows()), read_pointer(folder).version, told))
@@ -174,7 +173,7 @@ def test_seven_nights(
 def test_an_update_beyond_the_limit_on_drift_is_scaled_down_and_promoted(nightly, tiny_model):
     configure(nightly, tiny_model)
     write_prompts(nightly.folder / f"{DAYS[0]}.jsonl", range(PROMPTS_A_DAY))
-    run_night(nightly.config("train.learning_rate=4e-3", "notify=null"), DAYS[0], Console(quiet=True))
+    run_night(nightly.config("train.learning_rate=4e-3", "notify=null"), DAYS[0])
 
     (entry,) = history.entries(nightly.root)
     assert entry.status == "promoted"

@@ -17,6 +17,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.report.run_report import collect
 from rayflow.storage.files import read_json
+from rayflow.terminal.listener import printing_to
 
 
 def written(path: Path, rows: list[dict[str, Any]]) -> dict[str, str]:
@@ -29,7 +30,7 @@ def notes(settings: dict, **changes: Any) -> list[str]:
     config = RunConfig.model_validate({**settings, **changes})
     whole = build_run_plan(config)
     plan = replace(whole, steps=tuple(step for step in whole.steps if step[0].name.endswith("prompts")))
-    Pipeline(plan, LocalRunner(config.compute), Console(file=io.StringIO())).run()
+    Pipeline(plan, LocalRunner(config.compute)).run()
     return [note for note in collect(plan).notes if "among the" in note]
 
 
@@ -87,7 +88,8 @@ def test_a_finished_run_does_not_claim_what_is_not_so(settings: dict, tiny_model
     }
     config = RunConfig.model_validate({**settings, **changes})
     text = io.StringIO()
-    job.run(config, Console(file=text, width=500))
+    with printing_to(Console(file=text, width=500)):
+        job.run(config)
     assert "could not be measured. The model was trained on every evaluation prompt" in text.getvalue()
     page = (config.root / "report.html").read_text()
     assert "never saw" not in page and "did not use" not in page

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from pytest import approx
-from rich.console import Console
 
 from rayflow.config import RunConfig
 from rayflow.core.options import KindOptions
@@ -206,6 +205,6 @@ def test_what_training_stores_counts_the_prompts_that_it_trains_on(settings: dic
     plan, _ = run_data(RunConfig.model_validate({**settings, "reward": reward, "train": train}))
     runner = SimpleNamespace(train=lambda *_: [])
     stage, artifact = build_run_plan(plan.config).stages["train"], Artifact(plan.config.root / "06-train")
-    told = stage.run(StageContext(artifact, {}, plan.artifacts, runner, Console(quiet=True)))
+    told = stage.run(StageContext(artifact, {}, plan.artifacts, runner))
     paired = sum(bool(row["pairs"]) for row in tables(plan)["pair"])
     assert (told["num_groups"], told["num_trained"]) == (10, paired) and 0 < paired < 10

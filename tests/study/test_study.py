@@ -20,6 +20,7 @@ from rayflow.study import run_study
 from rayflow.study.configs import Study, load_study
 from rayflow.study.page import collect, write
 from rayflow.study.run_study import StudyRun, _check, dry_run
+from rayflow.terminal.listener import printing_to
 from rayflow.tools import export
 from tests.study.example import result
 from tests.training.test_memory import LLAMA_8B
@@ -192,8 +193,7 @@ def test_a_measurement_without_divergence_is_an_error_before_anything_runs(tiny_
 def test_a_study_runs_shares_stages_resumes_and_is_reported(tiny_model, tmp_path, monkeypatch):
     monkeypatch.chdir(ROOT)
     study = small(tiny_model, tmp_path)
-    console = Console(quiet=True)
-    StudyRun(study, console).run()
+    StudyRun(study).run()
     root = study.config.root
     results = sorted(path.relative_to(root / "rows").as_posix() for path in root.glob("rows/*/seed-*.json"))
     assert len(results) == 4 * 2
@@ -223,7 +223,7 @@ def test_a_study_runs_shares_stages_resumes_and_is_reported(tiny_model, tmp_path
     (rows / "raft" / "seed-2.json").unlink()
     for folder in (rows / "raft").glob("seed-2*"):
         shutil.rmtree(folder)
-    StudyRun(study, console).run()
+    StudyRun(study).run()
     again = {path: path.stat().st_mtime_ns for path in root.glob("rows/*/seed-*.json")}
     assert {path for path in before if before[path] != again[path]} == {rows / "raft" / "seed-2.json"}
 
@@ -269,13 +269,14 @@ def test_the_trainings_of_a_study_get_settings_that_fit_their_gpus(tiny_model, t
     monkeypatch.setattr(StudyRun, "_run", run)
     monkeypatch.setattr(run_study, "write_trl", lambda *_, **__: (0, 0))
     monkeypatch.setattr(run_study, "write_reward_report", lambda *_: ("", ""))
-    made = StudyRun(study, Console(quiet=True))
+    made = StudyRun(study)
     with pytest.raises(KeyboardInterrupt):
         made._row("rso", 1, made._make_proxy() | {"{proxy}": tiny_model})
     lines = [need.settings for plan in plans[1:] for need in capacity.needs(plan) if need.stage == "train"]
     assert [line.partition(",")[0] for line in lines] == ["Training with zero_stage=2"] * 2
     said = io.StringIO()
-    dry_run(study, Console(file=said, width=150))
+    with printing_to(Console(file=said, width=150)):
+        dry_run(study)
     assert re.search(r"proxy: train +8 H100 +\d+ of 79 GiB", said.getvalue()), said.getvalue()
     known = {"{preferences}": tiny_model, "{proxy}": tiny_model}
     monkeypatch.setattr(run_study, "known_words", lambda *_: known)
@@ -296,11 +297,11 @@ def test_the_trainings_of_a_study_get_settings_that_fit_their_gpus(tiny_model, t
 def test_a_moved_study_goes_on_without_redoing_anything(tiny_model, tmp_path, monkeypatch):
     monkeypatch.chdir(ROOT)
     one = ("rows={rso: {title: RSO}}", "sweeps={}", "tables={}", "seeds=[1]")
-    StudyRun(small(tiny_model, tmp_path / "here", *one), Console(quiet=True)).run()
+    StudyRun(small(tiny_model, tmp_path / "here", *one)).run()
     (tmp_path / "here").rename(tmp_path / "there")
     moved = small(tiny_model, tmp_path / "there", *one)
     before = (moved.config.root / "rows" / "rso" / "seed-1.json").stat().st_mtime_ns
-    StudyRun(moved, Console(quiet=True)).run()
+    StudyRun(moved).run()
     assert (moved.config.root / "rows" / "rso" / "seed-1.json").stat().st_mtime_ns == before
     assert not (tmp_path / "here").exists()
 
@@ -318,7 +319,7 @@ def test_preferences_are_whole_or_not_there(tiny_model, tmp_path, monkeypatch):
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(export, "trl_rows", killed)
-        StudyRun(study, Console(quiet=True)).run()
+        StudyRun(study).run()
     assert written and not study.preferences_file.exists()
     assert not list(study.config.root.glob(".preferences*"))
 
@@ -326,9 +327,9 @@ def test_preferences_are_whole_or_not_there(tiny_model, tmp_path, monkeypatch):
 def test_a_row_measured_with_another_configuration_is_refused(tiny_model, tmp_path, monkeypatch):
     monkeypatch.chdir(ROOT)
     one = ("rows={rso: {title: RSO}}", "sweeps={}", "tables={}", "seeds=[1]")
-    StudyRun(small(tiny_model, tmp_path, *one), Console(quiet=True)).run()
+    StudyRun(small(tiny_model, tmp_path, *one)).run()
     with pytest.raises(ArtifactError, match="another configuration"):
-        StudyRun(small(tiny_model, tmp_path, *one, "run.train.learning_rate=0.5"), Console(quiet=True)).run()
+        StudyRun(small(tiny_model, tmp_path, *one, "run.train.learning_rate=0.5")).run()
 
 
 def test_what_changes_no_number_does_not_change_what_a_row_was_measured_by(tiny_model, tmp_path, monkeypatch):
@@ -394,11 +395,11 @@ def test_a_row_that_was_stopped_says_what_all_calls_took(tiny_model, tmp_path, m
     )
     known = {"{preferences}": "unread", "{proxy}": tiny_model}
     with pytest.raises(KeyboardInterrupt):
-        StudyRun(study, Console(quiet=True))._row("rso", 1, known)
+        StudyRun(study)._row("rso", 1, known)
     times = path.with_suffix(".seconds")
     assert 0 < read_json(times)["seconds"] < 100 and not path.exists()
     times.write_text('{"seconds": 1000.0}')
-    assert StudyRun(study, Console(quiet=True))._row("rso", 1, known)
+    assert StudyRun(study)._row("rso", 1, known)
     assert 1000 < read_json(path)["seconds"] < 1100 and not times.exists()
 
 
@@ -407,14 +408,15 @@ def test_a_dry_run_checks_the_parts_and_tells_the_rows(tiny_model: str, tmp_path
     results = study.config.root / "rows" / "raft"
     results.mkdir(parents=True)
     (results / "seed-2.json").write_text("{}")
-    dry_run(study, Console(file=out, width=150))
+    with printing_to(Console(file=out, width=150)):
+        dry_run(study)
     lines = out.getvalue().splitlines()
     assert re.search(r"raft +RAFT +to do +done", out.getvalue()), out.getvalue()
     assert [line.split()[0] for line in lines[5:9]] == ["raft", "rso", "direct", "rso.gamma=0.05"]
     assert "1 of 8 rows done." in lines
     assert sorted(study.config.root.iterdir()) == [results.parent]  # nothing was started
     with pytest.raises(ModelError, match="no-such-model' does not exist"):
-        dry_run(small("./no-such-model", tmp_path / "other"), Console(quiet=True))
+        dry_run(small("./no-such-model", tmp_path / "other"))
 
 
 def test_a_row_learns_from_a_second_proxy_that_saw_fewer_prompts(tiny_model, tmp_path):
@@ -424,7 +426,7 @@ def test_a_row_learns_from_a_second_proxy_that_saw_fewer_prompts(tiny_model, tmp
         "proxy.data.train.layout=groups",
     )
     study = small(tiny_model, tmp_path, "seeds=[1]", "sweeps={}", "tables={}", rows, *more)
-    StudyRun(study, Console(quiet=True)).run()
+    StudyRun(study).run()
     root = study.config.root
     assert len(study.preferences_file.read_text().splitlines()) == 8
     assert len({path.read_bytes() for path in root.glob("proxy*/*-train/model/model.safetensors")}) == 2
@@ -439,8 +441,9 @@ def test_rows_that_learn_from_the_gold_reward_need_no_proxy(tiny_model, tmp_path
     settings += [f"model={tiny_model}", f"runs_dir={tmp_path}", "seeds=[1]", "rows={dpo: {title: DPO}}"]
     settings += ["tables.losses.rows=[dpo]", "run.reward.function=tests.study.test_study:vowels"]
     study = load_study(path, settings)
-    StudyRun(study, Console(quiet=True)).run()
-    dry_run(study, Console(file=said))
+    StudyRun(study).run()
+    with printing_to(Console(file=said)):
+        dry_run(study)
     assert "1 of 1 rows done" in said.getvalue() and not study.preferences_file.exists()
     page = write(collect(study), tmp_path)[0].read_text()
     assert "gold win rate" in page and "proxy" not in page.lower()

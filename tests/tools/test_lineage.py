@@ -78,7 +78,6 @@ def test_ids_are_paths_to_prompts_candidates_and_pairs(plan: Plan) -> None:
 @pytest.fixture
 def evaluated(settings: dict, tmp_path: Path) -> Plan:
     """A run whose baseline has answered held-out prompts; its answers stand in for the policy's, too."""
-    from rich.console import Console
 
     from rayflow.pipeline.execute import Pipeline
     from rayflow.pipeline.runners.local import LocalRunner
@@ -91,7 +90,7 @@ def evaluated(settings: dict, tmp_path: Path) -> Plan:
     run_data(config)
     plan = build_run_plan(config)
     asked = ("eval-prompts", "eval-sample-sft", "eval-score-sft")
-    Pipeline(plan, LocalRunner(config.compute), Console(quiet=True)).run(only=asked)
+    Pipeline(plan, LocalRunner(config.compute)).run(only=asked)
     for stage in asked[1:]:
         shutil.copytree(plan.artifacts[stage].folder, plan.artifacts[stage.replace("sft", "policy")].folder)
     return plan
@@ -170,7 +169,6 @@ def test_what_is_not_there_is_a_sentence(plan: Plan, tmp_path: Path) -> None:
 
 
 def test_given_responses_have_a_lineage_too(settings: dict, tmp_path: Path, tiny_model: str) -> None:
-    from rich.console import Console
 
     from rayflow.pipeline.execute import Pipeline
     from rayflow.pipeline.runners.local import LocalRunner
@@ -180,9 +178,7 @@ def test_given_responses_have_a_lineage_too(settings: dict, tmp_path: Path, tiny
     given = {k: v for k, v in settings.items() if k not in ("select", "sample")}
     given |= {"source": "direct", "model": tiny_model, "prompts": {"train": {"path": str(path)}}}
     config = RunConfig.model_validate(given)
-    Pipeline(build_run_plan(config), LocalRunner(config.compute), Console(quiet=True)).run(
-        only=("prompts", "encode")
-    )
+    Pipeline(build_run_plan(config), LocalRunner(config.compute)).run(only=("prompts", "encode"))
     (row,) = build_run_plan(config).artifacts["encode"].shards.read(0).to_pylist()
     found = trace(config.root, f"{row['prompt_id']}/0>1")
     assert found["candidates"]["0"]["response"] == " blue." and found["candidates"]["0"]["reward"] is None

@@ -18,7 +18,6 @@ from unittest.mock import MagicMock
 
 import pytest
 from huggingface_hub.errors import RepositoryNotFoundError
-from rich.console import Console
 
 from rayflow.config import RunConfig
 from rayflow.errors import ConfigError
@@ -215,8 +214,8 @@ def test_a_resumed_run_goes_on_where_it_was(
     monkeypatch.setitem(sys.modules, kind, fake)
     plan = build_run_plan(RunConfig.model_validate({**settings, "track": kind}))
     plan.artifacts["train"].folder.mkdir(parents=True)
-    Tracking(plan, Console(quiet=True)).step({"step": 1, "loss": 1.0})
-    Tracking(plan, Console(quiet=True)).step({"step": 2, "loss": 0.5})
+    Tracking(plan).step({"step": 1, "loss": 1.0})
+    Tracking(plan).step({"step": 2, "loss": 0.5})
     first, again = fake.runs
     if kind == "wandb":
         assert (first.given["id"], first.given["resume"]) == (None, None)

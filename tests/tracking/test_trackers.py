@@ -14,14 +14,17 @@ from pydantic import ValidationError
 from rich.console import Console
 
 from rayflow.config import RunConfig
+from rayflow.core.events import emit, listening
 from rayflow.core.options import KindOptions
 from rayflow.core.registry import FAMILIES
 from rayflow.errors import ConfigError, MissingPackageError
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.progress.events import OptimizerStep
 from rayflow.pipeline.run_dir import run_name
 from rayflow.pipeline.tracking import FILE, Tracking
 from rayflow.storage.files import read_json
+from rayflow.terminal.listener import printing_to
 from rayflow.tracking.base import TrackedRun
 from rayflow.tracking.mlflow import Mlflow
 from rayflow.tracking.tensorboard import TensorBoard
@@ -169,10 +172,10 @@ def memory(settings: dict, monkeypatch: pytest.MonkeyPatch):  # noqa: ANN201
 
 
 def test_a_resumed_run_goes_on_in_the_tracker_with_the_steps_it_lacks(memory) -> None:  # noqa: ANN001
-    first = Tracking(memory, Console(quiet=True))
+    first = Tracking(memory)
     for step in (1, 2):
         first.step({"step": step, "loss": 1.0 / step, "odd": float("nan")})
-    again = Tracking(memory, Console(quiet=True))
+    again = Tracking(memory)
     for step in (1, 2, 3):  # Ray Train's history is told from its first step
         again.step({"step": step, "loss": 1.0 / step})
     starts = [each for each in Memory.told if each[0] == "start"]
@@ -185,17 +188,17 @@ def test_a_resumed_run_goes_on_in_the_tracker_with_the_steps_it_lacks(memory) ->
 
 
 def test_a_training_that_is_redone_begins_anew(memory) -> None:  # noqa: ANN001
-    Tracking(memory, Console(quiet=True)).step({"step": 1, "loss": 1.0})
+    Tracking(memory).step({"step": 1, "loss": 1.0})
     memory.artifacts["train"].set_aside()
     memory.artifacts["train"].folder.mkdir()
-    Tracking(memory, Console(quiet=True)).step({"step": 1, "loss": 1.0})
+    Tracking(memory).step({"step": 1, "loss": 1.0})
     assert [each[2] for each in Memory.told if each[0] == "start"] == [None, None]
 
 
 def test_a_tracker_that_comes_back_gets_the_steps_it_missed(memory, monkeypatch) -> None:  # noqa: ANN001
     clock = SimpleNamespace(monotonic=lambda: now)
     monkeypatch.setattr("rayflow.pipeline.tracking.time", clock)
-    tracking = Tracking(memory, Console(quiet=True))
+    tracking = Tracking(memory)
     logged = []
     for step, now, broken in [(1, 0, ""), (2, 10, "down"), (3, 20, ""), (4, 400, "")]:  # noqa: B007
         monkeypatch.setattr(Memory, "broken", broken)
@@ -226,9 +229,9 @@ def test_a_tracker_that_is_down_is_said_once_and_costs_no_run(
     """Its address, with a password from the environment, is not shown, and a path in brackets is no markup."""
     monkeypatch.setattr(Memory, "broken", "http://me:s3cret@host/api is down [/mnt/logs]")
     text = io.StringIO()
-    tracking = Tracking(memory, Console(file=text, width=200))
-    for step in (1, 2, 3):
-        tracking.step({"step": step, "loss": 1.0})
+    with printing_to(Console(file=text, width=200)), listening(Tracking(memory).listen):
+        for step in (1, 2, 3):
+            emit(OptimizerStep({"step": step, "loss": 1.0}))
     assert text.getvalue().count("Tracking stopped: OSError: http://***@host/api is down [/mnt/logs].") == 1
     assert not (memory.artifacts["train"].folder / FILE).exists()
 

@@ -1,12 +1,10 @@
 """`rayflow train-reward` on encoders: training reads what transformers reads, and the model is a reward at once."""
 
-import io
 import json
 
 import numpy as np
 import pytest
 import torch
-from rich.console import Console
 from transformers import AutoConfig, AutoModelForMaskedLM, AutoModelForSequenceClassification, AutoTokenizer
 
 from rayflow import job
@@ -51,7 +49,7 @@ def test_an_encoder_learns_and_all_readers_agree_with_transformers(family, has_h
     settings = reward_settings(tmp_path, write_pairs(tmp_path / "pairs.jsonl"), model, "classifier")
     settings["train"] |= {"num_epochs": 6, "learning_rate": 3e-3}
     config = RewardConfig.model_validate(settings)
-    job.run_other(config, Console(file=io.StringIO()), ())
+    job.run_other(config, ())
     assert json.loads((config.root / "summary.json").read_text())["evaluation"]["accuracy"] > 0.85
 
     artifacts = build_reward_plan(config).artifacts

@@ -16,6 +16,7 @@ from rayflow import job as jobs
 from rayflow.config import RunConfig
 from rayflow.pipeline.run_dir import stored_config
 from rayflow.runtime.gpu_specs import GIB
+from rayflow.terminal.listener import printing_to
 from rayflow.training import memory_choice
 from rayflow.training.backends.single import PlainBackend
 from rayflow.training.checkpoints import FolderStore
@@ -179,7 +180,8 @@ def test_a_run_recovers_and_stays_the_same_configuration(tiny_model, tmp_path, p
     settings = small_settings(tmp_path, prompt_file, tiny_model)
     del settings["prompts"]["evaluation"]
     config, text = RunConfig.model_validate(settings), io.StringIO()
-    jobs.run(config, Console(file=text, width=200))
+    with printing_to(Console(file=text, width=200)):
+        jobs.run(config)
     assert "Training resumes with gradient_checkpointing=true (was false)." in text.getvalue()
     assert "Training with zero_stage=1, gradient_checkpointing=true" in text.getvalue()
     stored = stored_config(config.root, RunConfig)
@@ -188,7 +190,7 @@ def test_a_run_recovers_and_stays_the_same_configuration(tiny_model, tmp_path, p
         and "zero_stage: auto" in (config.root / "config.yaml").read_text()
     )
     passes = use_small_gpu(monkeypatch.setattr)
-    jobs.run(stored, Console(quiet=True))
+    jobs.run(stored)
     assert not passes
 
 

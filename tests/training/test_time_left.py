@@ -6,6 +6,7 @@ import pytest
 from rich.console import Console
 
 from rayflow.pipeline.progress.monitor import StepProgress
+from rayflow.terminal.listener import printing_to
 from rayflow.training.backends.single import PlainBackend
 from rayflow.training.checkpoints import FolderStore
 from rayflow.training.loop import train
@@ -67,7 +68,7 @@ def test_a_real_training_publishes_its_passes(tiny_model, tmp_path, monkeypatch)
 def test_the_driver_counts_down_within_the_first_step(tmp_path):
     now, path, console = 0.0, tmp_path / "time-left.json", Console(file=io.StringIO())
     path.write_text('{"steps": 2.5, "seconds_left": 5}')  # of a killed command
-    with StepProgress(console, 3, time_left_path=path, clock=lambda: now) as progress:
+    with printing_to(console), StepProgress(3, time_left_path=path, clock=lambda: now) as progress:
         now = 15.0
         progress.refresh()
         path.write_text('{"steps": 0.1, "seconds_left": 600}')

@@ -1,4 +1,4 @@
-"""Prints the estimates of `capacity`, with their warnings."""
+"""The estimates of `capacity` as findings, with their warnings."""
 
 from __future__ import annotations
 
@@ -7,11 +7,9 @@ import math
 import shutil
 from collections.abc import Iterator
 
-from rich.console import Console
-from rich.table import Table
-
 from rayflow.config import RunConfig
-from rayflow.core.formatting import count, memory, verbatim
+from rayflow.core.events import Finding, Notice, Table
+from rayflow.core.formatting import count, memory
 from rayflow.pipeline.checks.capacity import (
     Need,
 )
@@ -37,19 +35,20 @@ from rayflow.training.memory import (
 from rayflow.training.search import first_rate, planned_models, rate_text
 
 
-def print_needs(plan: Plan, found: list[Need], console: Console) -> None:
-    """Print what the stages take: a table where there are GPUs, and a line where the disk is too small."""
+def capacity_findings(plan: Plan, found: list[Need]) -> Iterator[Finding]:
+    """What the stages take: a table where there are GPUs, and a line where the disk is too small."""
     if any(need.gpus for need in found):
-        _print_table(plan, found, console)
+        yield from _estimates(plan, found)
         for line in filter(None, (need.settings for need in found)):
-            console.print(line, soft_wrap=True, highlight=False)
+            yield Notice(line)
     for need in found:
         if need.gpus and need.room is not None and need.least <= need.room < need.likely:
             told = f"{need.stage} may run out of memory. {need.remedy}."
-            console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
+            yield Notice(told, "warning")
     for told in (*_warnings(found), *gpus_at_once(plan, [need.stage for need in found]), *unused_gpus(plan)):
-        console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True, highlight=False)
-    warn_of_disk(plan, sum(need.disk for need in found), console)
+        yield Notice(told, "warning")
+    if warning := disk_warning(plan, sum(need.disk for need in found)):
+        yield Notice(warning, "warning")
 
 
 def describe_search(plan: Plan) -> str:
@@ -111,14 +110,10 @@ def wall_hours_of(found: list[Need]) -> float:
     return sum(map(_clock_hours, _steps(found)))
 
 
-def _print_table(plan: Plan, found: list[Need], console: Console) -> None:
-    table = Table(box=None, pad_edge=False)
-    for heading in ("estimate", "GPUs", "memory per GPU", "disk", "GPU hours", "clock hours"):
-        table.add_column(heading, no_wrap=True, justify="left" if heading == "estimate" else "right")
-    for need in found:
-        if need.least:
-            table.add_row(need.stage, *_cells(need))
-    console.print(table)
+def _estimates(plan: Plan, found: list[Need]) -> Iterator[Finding]:
+    headings = ("estimate", "GPUs", "memory per GPU", "disk", "GPU hours", "clock hours")
+    rows = [(need.stage, *_cells(need)) for need in found if need.least]
+    yield Table(headings, rows, numeric=headings[1:], unbroken=headings)
     kinds = sorted({need.gpu.name for need in found if need.gpu and need.hours is not None})
     if kinds:
         total, clock = rounded_hours(gpu_hours_of(found)), rounded_hours(wall_hours_of(found))
@@ -131,16 +126,14 @@ def _print_table(plan: Plan, found: list[Need], console: Console) -> None:
                 plan, {need.stage: need.clock_hours or 0 for need in found}, search_steps(plan)
             )
             told += f" With startup and idle time, nodes are held for {rounded_hours(held)} GPU hours."
-        console.print(told, soft_wrap=True, highlight=False)
+        yield Notice(told)
     samplers = [need for need in found if need.sampler]
     for need in samplers:
         if need.sampler and (need is samplers[0] or (need.hours or 0) >= 1):
-            console.print(
-                verbatim(f"{need.stage}: {describe_sampler(need.sampler)}."), soft_wrap=True, highlight=False
-            )
+            yield Notice(f"{need.stage}: {describe_sampler(need.sampler)}.")
     if any(need.gpus and need.gpu is None for need in found):
         told = "Set the GPU type (gpu: H100 in compute.nodes) to check that each stage fits into its memory."
-        console.print(told, soft_wrap=True, highlight=False)
+        yield Notice(told)
 
 
 def _cells(need: Need) -> Iterator[str]:
@@ -156,16 +149,17 @@ def rounded_hours(hours: float) -> str:
     return "under 1" if hours < 1 else rounded(hours)
 
 
-def warn_of_disk(plan: Plan, wanted: float, console: Console) -> None:
+def disk_warning(plan: Plan, wanted: float) -> str:
+    """The warning that the disk has fewer than `wanted` bytes free; "" if it has enough."""
     place = plan.config.root
     if isinstance(place, Bucket):
-        return
+        return ""
     while not place.exists():
         place = place.parent
     free = shutil.disk_usage(place).free
-    if wanted > free:
-        told = (
-            f"{plan.config.runs_dir} has {memory(free)} free, and this run may store {memory(wanted)}: free "
-            "disk space, or lower train.keep_checkpoints."
-        )
-        console.print(f"[yellow]{verbatim(told)}[/]", soft_wrap=True)
+    if wanted <= free:
+        return ""
+    return (
+        f"{plan.config.runs_dir} has {memory(free)} free, and this run may store {memory(wanted)}: free "
+        "disk space, or lower train.keep_checkpoints."
+    )

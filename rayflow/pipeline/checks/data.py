@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Any
 
 import numpy as np
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
 from rayflow.config import PromptSource, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.config.generate import GenerateConfig
+from rayflow.core.events import Finding, Notice, Table
 from rayflow.core.formatting import count
 from rayflow.core.options import build
 from rayflow.core.rows import SOURCE_COLUMN, Example, Failure, GivenPrompt, Prompt
@@ -256,13 +254,12 @@ def _is_longer(source: PromptSource, num_rows: int) -> bool:
     return next(islice(rows, num_rows, source.limit), None) is not None
 
 
-def explain(source: PromptSource, model: str | None, console: Console) -> None:
+def explain(source: PromptSource, model: str | None) -> Iterator[Finding]:
     """What a source holds, column by column, with the first rows as they are read.
 
     Args:
         source: to read.
         model: whose chat template and special tokens are shown; None shows the texts alone.
-        console: for the person who asks.
 
     Raises:
         DataError: a file cannot be read, or has no usable row.
@@ -270,54 +267,54 @@ def explain(source: PromptSource, model: str | None, console: Console) -> None:
     record = GivenPrompt if is_named_log(source) else Example
     found = _survey(PromptStage(name="prompts", source=source, shard_size=1, writes=record))
     looked = Looked(source, found, "" if model is None else resolve_model(model), ChatOptions())
-    print_columns(found, console)
-    _say(found.sentences(), console)
-    print_samples(found.samples, model, looked.chat, console)
-    print_warnings([looked], console)
+    yield from _column_findings(found)
+    yield from _indented(found.sentences())
+    yield from _sample_findings(found.samples, model, looked.chat)
+    yield from data_warnings([looked])
     if not found.kinds:
         raise DataError(f"{source.name} has no usable row.")
 
 
-def print_large_source(plan: Plan, console: Console) -> None:
+def large_source_findings(plan: Plan) -> Iterator[Finding]:
     """A first line about large training data, before the checks of the model take their seconds."""
     stage = plan.stages.get("prompts")
     if isinstance(stage, PromptStage) and not plan.artifacts["prompts"].committed:
         seen = surveyed(stage)
         if not seen.is_whole:
-            _say([f"{stage.source.name}: {seen.sentences()[0]}"], console)
+            yield from _indented([f"{stage.source.name}: {seen.sentences()[0]}"])
 
 
-def print_warnings(looked: Sequence[Looked], console: Console) -> None:
+def data_warnings(looked: Sequence[Looked]) -> Iterator[Finding]:
     """What may have been meant otherwise than it was read."""
     # The splits of one file have the same warnings.
     for told in dict.fromkeys(told for each in looked for told in each.warnings()):
-        console.print(told, style="yellow", markup=False, soft_wrap=True)
+        yield Notice(told, "warning")
 
 
-def print_data(looked: Sequence[Looked], console: Console) -> None:
+def data_findings(looked: Sequence[Looked]) -> Iterator[Finding]:
     """What the sources hold, with the first rows as their model will see them."""
     for each in looked:
-        console.print(each.source.name, style="bold", markup=False, soft_wrap=True)
-        print_survey(each.survey, console)
-        _say(each.notes, console)
+        yield Notice(each.source.name, "heading")
+        yield from _survey_findings(each.survey)
+        yield from _indented(each.notes)
         if each.ranker is not None:
-            _print_comparisons(each.ranker, each.survey, console)
+            yield from _comparison_findings(each.ranker, each.survey)
         else:
-            print_samples(each.survey.samples, each.model, each.chat, console)
-            _say(unreadable(each), console)
+            yield from _sample_findings(each.survey.samples, each.model, each.chat)
+            yield from _indented(unreadable(each))
 
 
-def _print_comparisons(stage: RankerEncodeStage, seen: Survey, console: Console) -> None:
+def _comparison_findings(stage: RankerEncodeStage, seen: Survey) -> Iterator[Finding]:
     """A pair as a ranker reads it, and how many of the first rows are too long."""
     stage = replace(stage)  # the plan's own stage travels to the workers without a tokenizer
     stage.setup()
     rows = [stage.comparisons(row) for row in seen.first if isinstance(row, Example) and row.pairs]
     if first := next((row for row in rows if not isinstance(row, Failure)), None):
         text = load_tokenizer(stage.model).decode(first.comparison_token_ids[0])
-        console.print(f"  1  input     {_shown(text)}", markup=False, soft_wrap=True)
+        yield Notice(f"  1  input     {_shown(text)}")
     if reasons := [row.detail for row in rows if isinstance(row, Failure)]:
         told = f"{stage.model} cannot read {len(reasons)} of the first {count(len(rows), 'usable row')}"
-        _say([f"{told}: {reasons[0]}"], console)
+        yield from _indented([f"{told}: {reasons[0]}"])
 
 
 def unreadable(looked: Looked) -> list[str]:
@@ -350,40 +347,35 @@ def unreadable(looked: Looked) -> list[str]:
     ]
 
 
-def print_survey(found: Survey, console: Console) -> None:
+def _survey_findings(found: Survey) -> Iterator[Finding]:
     """How many rows of which kind there are, and what columns of other names were taken for."""
     taken = {
         name: [use for use in uses if use not in (ABOUT, FOR_REWARDS, REPEATED, UNREAD)]
         for name, uses in found.columns.items()
     }
     renamed = [f"'{name}' as {' or '.join(uses)}" for name, uses in taken.items() if uses and uses != [name]]
-    _say([f"Read {', '.join(renamed)}."] if renamed else [], console)
-    _say(found.sentences(), console)
+    yield from _indented([f"Read {', '.join(renamed)}."] if renamed else [])
+    yield from _indented(found.sentences())
 
 
-def _say(sentences: Sequence[str], console: Console) -> None:
+def _indented(sentences: Sequence[str]) -> Iterator[Finding]:
     for told in sentences:
-        console.print(f"  {told}", markup=False, soft_wrap=True)
+        yield Notice(f"  {told}")
 
 
-def print_columns(found: Survey, console: Console) -> None:
+def _column_findings(found: Survey) -> Iterator[Finding]:
     """What was understood of every column, in how many rows it holds something."""
-    table = Table(box=None, pad_edge=False)
-    for heading in ("column", "rows", "read as"):
-        table.add_column(heading, justify="right" if heading == "rows" else "left", overflow="fold")
-    for name, uses in found.columns.items():
-        table.add_row(Text(name), f"{uses.total():,}", Text(" or ".join(uses)))
-    console.print(table)
+    rows = [(name, f"{uses.total():,}", " or ".join(uses)) for name, uses in found.columns.items()]
+    yield Table(("column", "rows", "read as"), rows, numeric=("rows",))
 
 
-def print_samples(samples: Sequence[Prompt], model: str | None, chat: ChatOptions, console: Console) -> None:
+def _sample_findings(samples: Sequence[Prompt], model: str | None, chat: ChatOptions) -> Iterator[Finding]:
     """Rows as a model reads them, with its template and its special tokens.
 
     Args:
         samples: the rows.
         model: a folder or hub id; None, or one that cannot be loaded, shows them as they are written.
         chat: how the model is shown them.
-        console: for the person who asks.
     """
     tokenizer = pairs = None
     if model is not None:
@@ -391,15 +383,13 @@ def print_samples(samples: Sequence[Prompt], model: str | None, chat: ChatOption
             tokenizer = load_tokenizer(model)
             pairs = pair_encoder(model, tokenizer)
         except ModelError as error:
-            console.print(f"  {error}", markup=False, soft_wrap=True)
+            yield Notice(f"  {error}")
     for number, row in enumerate(samples, start=1):
         for name, text in _as_written(row) if tokenizer is None else _as_read(tokenizer, row, chat, pairs):
-            console.print(f"  {number}  {name:<9} {_shown(text)}", markup=False, soft_wrap=True)
+            yield Notice(f"  {number}  {name:<9} {_shown(text)}")
         for episode in episodes_of(row.metadata)[:2]:
             reward = "" if episode.reward is None else f"(reward {episode.reward:g}) "
-            console.print(
-                f"  {number}  response  {reward}{_shown(episode.text)}", markup=False, soft_wrap=True
-            )
+            yield Notice(f"  {number}  response  {reward}{_shown(episode.text)}")
 
 
 def _as_written(row: Prompt) -> list[tuple[str, str]]:

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
-from rich.console import Console
-from rich.table import Table
-
-from rayflow.core.formatting import verbatim
+from rayflow.core.events import Finding, Notice, Table
 from rayflow.pipeline.checks.capacity_table import describe_search
 from rayflow.pipeline.checks.devices import device_of, requested_gpus
 from rayflow.pipeline.checks.models import unseen_models
-from rayflow.pipeline.checks.spend import print_planned_calls
+from rayflow.pipeline.checks.spend import planned_call_findings
 from rayflow.pipeline.placement import models_on_cpus, place, planned_gpus
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage
@@ -20,14 +17,13 @@ from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.paths import Place
 
 
-def print_plan(
-    plan: Plan, console: Console, redo: Collection[str] = (), only: Collection[str] | None = None
-) -> None:
-    """Print the stages of a plan as a table, and what they will ask of endpoints and judges.
+def plan_findings(
+    plan: Plan, redo: Collection[str] = (), only: Collection[str] | None = None
+) -> Iterator[Finding]:
+    """The stages of a plan as a table, and what they will ask of endpoints and judges.
 
     Args:
         plan: all of it.
-        console: for the person who asks.
         redo: stages to make anew even where they are stored.
         only: stages to show; all if None.
 
@@ -36,41 +32,33 @@ def print_plan(
     """
     placed = place(plan)
     # The path as it would be typed; not as the table's title, where a long one is broken at the table's width.
-    console.print(f"[bold]{plan.config.name}[/]: {verbatim(_shown(plan.config.root))}", soft_wrap=True)
-    table = Table(box=None, pad_edge=False)
-    for heading in (
-        "stage",
-        "",
-        "inputs",
-        "device",
-        "workers",
-        "each",
-        *(("nodes",) if placed else ()),
-        "state",
-    ):
-        table.add_column(heading, no_wrap=heading in ("stage", "", "device", "each", "state"))
+    yield Notice(_shown(plan.config.root), label=f"{plan.config.name}:")
+    headings = ("stage", "", "inputs", "device", "workers", "each", *(("nodes",) if placed else ()), "state")
+    rows = []
     shown = [[stage for stage in step if only is None or stage.name in only] for step in plan.steps]
     if plan.config.compute.runner == "local":  # nothing runs concurrently
         shown = [[stage] for step in shown for stage in step]
     for step in shown:
         for place_in_step, stage in enumerate(step):
             workers, each, on = _workers(stage, placed.get(stage.name, {}))
-            table.add_row(
-                plan.artifacts[stage.name].folder.name,
-                _bracket(place_in_step, len(step)),
-                ", ".join(_number(plan, name) for name in stage.inputs),
-                device_of(plan, stage),
-                *(workers, each, *((on,) if placed else ())),
-                _state(plan, stage, stage.name in redo),
+            rows.append(
+                (
+                    plan.artifacts[stage.name].folder.name,
+                    _bracket(place_in_step, len(step)),
+                    ", ".join(_number(plan, name) for name in stage.inputs),
+                    device_of(plan, stage),
+                    *(workers, each, *((on,) if placed else ())),
+                    _state(plan, stage, stage.name in redo),
+                )
             )
-    console.print(table)
+    yield Table(headings, rows, unbroken=("stage", "", "device", "each", "state"))
     if any(len(step) > 1 for step in shown):
-        console.print("Stages in one bracket run concurrently, shard by shard.")
+        yield Notice("Stages in one bracket run concurrently, shard by shard.")
     if slow := models_on_cpus(plan.left(only, redo), planned_gpus(plan) or requested_gpus(plan)):
-        console.print(f"[yellow]{slow} The estimates omit their hours.[/]", soft_wrap=True, highlight=False)
+        yield Notice(f"{slow} The estimates omit their hours.", "warning")
     if (only is None or "train" in only) and (search := describe_search(plan)):
-        console.print(search, soft_wrap=True, highlight=False)
-    print_planned_calls(plan, console, only, redo)
+        yield Notice(search)
+    yield from planned_call_findings(plan, only, redo)
 
 
 def _bracket(place: int, total: int) -> str:
@@ -85,24 +73,23 @@ def _number(plan: Plan, name: str) -> str:
     return plan.artifacts[name].folder.name.split("-", 1)[0]
 
 
-def say_first_of(num_rounds: int | str, console: Console) -> None:
+def first_round_note(num_rounds: int | str) -> str:
     """What a dry run of several rounds begins with: whose plan is shown."""
     of = "" if num_rounds == "auto" else f" of {num_rounds}"
-    told = f"Round 1{of}. The others were checked too, and each starts from the policy before it."
-    console.print(told, soft_wrap=True, highlight=False)
+    return f"Round 1{of}. The others were checked too, and each starts from the policy before it."
 
 
-def say_unchecked(plan: Plan, console: Console) -> None:
+def unchecked_findings(plan: Plan) -> Iterator[Finding]:
     """What a dry run ends with: what it could not look at, and that it has started nothing."""
     for model in unseen_models(plan):
         told = (
             f"{model} is not a local directory, and the Hub is unreachable. The model was not checked, and its "
             "memory and hours were not estimated. A local copy works without the Hub."
         )
-        console.print(told, soft_wrap=True, markup=False)
+        yield Notice(told)
     address = plan.config.compute.address
     asked = f" The cluster at {address} (compute.address) was not contacted." if address else ""
-    console.print(f"Nothing was started.{asked}", soft_wrap=True, markup=False)
+    yield Notice(f"Nothing was started.{asked}")
 
 
 def _workers(stage: Stage, found: dict[str, int]) -> tuple[str, str, str]:

@@ -8,10 +8,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from rich.console import Console
-
 from rayflow.config import RunConfig
 from rayflow.config.evaluate import EvaluateConfig
+from rayflow.core.events import Finding, Notice
 from rayflow.core.formatting import count
 from rayflow.core.options import build
 from rayflow.core.rows import Example, Prompt
@@ -36,8 +35,8 @@ from rayflow.sources.columns.conversations import is_templated
 from rayflow.storage.files import read_json
 
 
-def print_reward_inputs(plan: Plan, console: Console, redo: Collection[str] = ()) -> None:
-    """Print the input format of each classifier and judge that has rows to score, and warnings about it.
+def reward_input_findings(plan: Plan, redo: Collection[str] = ()) -> Iterator[Finding]:
+    """The input format of each classifier and judge that has rows to score, and warnings about it.
 
     Raises:
         ConfigError, ModelError: a setting does not fit the model, or its tokenizer cannot be loaded.
@@ -57,15 +56,15 @@ def print_reward_inputs(plan: Plan, console: Console, redo: Collection[str] = ()
         if stages := [stage for stage in pending if stage.reward_options == options]:
             rows = _first_rows(plan, stages)
             for judge, prompts in _parts(reward, JudgeReward, rows):
-                console.print(_judge_line(judge), markup=False, highlight=False, soft_wrap=True)
+                yield Notice(_judge_line(judge))
                 warnings += _judge_warnings(judge, prompts, max_tokens)
             for classifier, prompts in _parts(reward, ClassifierReward, rows):
                 if classifier.is_inspectable:
-                    console.print(_format_line(classifier), markup=False, highlight=False, soft_wrap=True)
+                    yield Notice(_format_line(classifier))
                     found = _warnings(classifier.encoder, prompts, max_tokens)
                     warnings += [f"Reward model {classifier.options.model}: {each}" for each in found]
         for warning in warnings:
-            console.print(warning, style="yellow", markup=False, highlight=False, soft_wrap=True)
+            yield Notice(warning, "warning")
 
 
 def _first_rows(plan: Plan, scoring: Sequence[Stage]) -> list[Prompt]:

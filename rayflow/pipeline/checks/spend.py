@@ -7,12 +7,10 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
 
 from rayflow.config import JobConfig, RunConfig
 from rayflow.config.reward import RewardConfig
+from rayflow.core.events import Finding, Notice, Table
 from rayflow.core.formatting import NONE, duration
 from rayflow.core.options import build
 from rayflow.core.rows import Example, Prompt
@@ -143,10 +141,10 @@ def _responses(plan: Plan, stage: Stage, prompt: Prompt) -> list[tuple[int, int]
     return sides + [given] * (max(1, len(inputs)) - len(sides))
 
 
-def print_planned_calls(
-    plan: Plan, console: Console, only: Collection[str] | None = None, redo: Collection[str] = ()
-) -> None:
-    """Print the estimate and how it compares with the budget; nothing for a job without endpoints and judges.
+def planned_call_findings(
+    plan: Plan, only: Collection[str] | None = None, redo: Collection[str] = ()
+) -> Iterator[Finding]:
+    """The estimate and how it compares with the budget; nothing for a job without endpoints and judges.
 
     Raises:
         ConfigError: the budget is money, and an endpoint has no price.
@@ -154,52 +152,45 @@ def print_planned_calls(
     config = plan.config
     check_prices(config, config.budget)
     if config.budget is not None and not any(endpoints_in(config)):
-        _say(
-            console, "budget counts requests to `kind: openai` endpoints, and this job names none.", "yellow"
+        yield Notice(
+            "budget counts requests to `kind: openai` endpoints, and this job names none.", "warning"
         )
     found = planned_calls(plan, only, redo)
     if not found:
         return
-    print_calls(found, console)
+    yield from call_findings(found)
     if not all(each.is_counted for each in found):
-        _say(console, f"* For each {_UNKNOWN_PROMPTS:,} prompts: the source is too large to count here.")
+        yield Notice(f"* For each {_UNKNOWN_PROMPTS:,} prompts: the source is too large to count here.")
     if isinstance(config, RunConfig) and config.train.choose and any(endpoints_in(config.rewards[0])):
-        _say(
-            console,
+        yield Notice(
             "train.choose adds the reward's requests for the validation prompts at each checkpoint or candidate.",
         )
     if config.budget is not None:
-        _compare_with_budget(config, [each.calls for each in found if each.calls.endpoint], console)
+        yield from _budget_findings(config, [each.calls for each in found if each.calls.endpoint])
 
 
-def print_calls(found: Sequence[StageCalls], console: Console) -> None:
+def call_findings(found: Sequence[StageCalls]) -> Iterator[Finding]:
     """The estimate as a table, with what it assumes."""
-    table = Table(box=None, pad_edge=False)
-    for heading in ("stage", "source"):
-        table.add_column(heading, overflow="fold")
-    for heading in ("requests", "prompt tokens", "output tokens", "cost"):
-        table.add_column(heading, justify="right", overflow="fold")
+    rows = []
     for each in found:
         name = each.stage + ("" if each.is_counted else " *")
-        table.add_row(
-            Text(name), Text(each.calls.source), *_cells(each.calls.usage, each.calls.endpoint is None)
-        )
+        rows.append((name, each.calls.source, *_cells(each.calls.usage, each.calls.endpoint is None)))
     remote = [each.calls for each in found if each.calls.endpoint is not None]
     if len(remote) > 1:
-        table.add_row("endpoints", "total", *_cells(sum((each.usage for each in remote), Usage())))
-    console.print("[bold]Requests to endpoints and judges[/]")
-    console.print(table)
-    _say(
-        console,
+        rows.append(("endpoints", "total", *_cells(sum((each.usage for each in remote), Usage()))))
+    numeric = ("requests", "prompt tokens", "output tokens", "cost")
+    yield Notice("Requests to endpoints and judges", "heading")
+    yield Table(("stage", "source", *numeric), rows, numeric)
+    yield Notice(
         "Estimates: a token is assumed to be 4 bytes, and every generated text max_tokens long.",
     )
     if any(each.answers_per_request > 1 for each in remote):
         singly = sum((each.one_at_a_time().usage for each in remote), Usage())
-        _say(console, f"If the servers return one response per request (no n): {singly.sentence()}.")
+        yield Notice(f"If the servers return one response per request (no n): {singly.sentence()}.")
     if any(each.cost is None for each in remote):
-        _say(console, "For the cost, give each endpoint price: {input: .., output: ..}, per million tokens.")
+        yield Notice("For the cost, give each endpoint price: {input: .., output: ..}, per million tokens.")
     if minutes := _least_minutes(remote):
-        _say(console, f"At the rate limits this takes {duration(60 * minutes)}.")
+        yield Notice(f"At the rate limits this takes {duration(60 * minutes)}.")
 
 
 def _cells(usage: Usage, is_local: bool = False) -> list[str]:
@@ -222,31 +213,25 @@ def _least_minutes(remote: Sequence[Calls]) -> float:
     return max(map(max, minutes.values()), default=0.0)
 
 
-def _compare_with_budget(config: JobConfig, remote: Sequence[Calls], console: Console) -> None:
+def _budget_findings(config: JobConfig, remote: Sequence[Calls]) -> Iterator[Finding]:
     assert config.budget is not None
     spent = total(spent_so_far(config.root))
     expected = sum((each.usage for each in remote), spent)
     used = in_units(spent)
     for unit, limit in config.budget:
         if limit is not None:
-            _say(
-                console,
+            yield Notice(
                 f"budget.{unit} is {amount(unit, limit)}, of which {amount(unit, used[unit])} is spent.",
             )
     if unit := exceeded(config.budget, replace(expected, requests=round(expected.requests))):
-        _say(
-            console,
+        yield Notice(
             f"The estimate is above budget.{unit}. If the budget is used up, the job stops with exit code 4 and "
             "resumes with a higher one.",
-            "yellow",
+            "warning",
         )
 
 
-def print_spent(config: JobConfig, console: Console) -> None:
-    """One line with all that the job has spent so far, if anything."""
-    if (spent := total(spent_so_far(config.root))).requests:
-        _say(console, f"Spent on endpoints: {spent.sentence()}.")
-
-
-def _say(console: Console, text: str, style: str = "") -> None:
-    console.print(Text(text, style), soft_wrap=True)
+def spending_summary(config: JobConfig) -> str:
+    """One line with all that the job has spent so far; "" if it has spent nothing."""
+    spent = total(spent_so_far(config.root))
+    return f"Spent on endpoints: {spent.sentence()}." if spent.requests else ""

@@ -1,4 +1,4 @@
-"""What a person sees while a stage runs: rows done, rate, time left; and the brake for failing rows.
+"""Measures a running stage and emits its progress: rows done, rate, time left. It also stops on failing rows.
 
 Failures are read from the committed markers, and the progress within shards from the workers' counters (see
 `stage`). The time of work that several calls did is added up in a file, so that what a killed call took is
@@ -10,20 +10,19 @@ from __future__ import annotations
 import contextlib
 import json
 import math
-import os
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
-from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn
-
+from rayflow.core.events import emit, with_listeners
 from rayflow.errors import STORAGE_ERRORS, ArtifactError, RayflowError
+from rayflow.pipeline.progress.events import Progress, ProgressEnded, StageStatus
 from rayflow.pipeline.progress.stage import StageCount, StageProgress
-from rayflow.pipeline.progress.status_file import StageStatus, published
+from rayflow.pipeline.progress.status_file import published
 from rayflow.pipeline.progress.workers import HEARTBEATS, PoolActivity
+from rayflow.pipeline.stages.role import Role
 from rayflow.runtime.activity import COUNTERS, Activity
 from rayflow.runtime.threads import every
 from rayflow.storage.artifact import Artifact
@@ -32,48 +31,38 @@ from rayflow.storage.paths import Place, poll_seconds
 from rayflow.training.time_left import Estimate
 
 POLL_SECONDS = 0.5
-LINE_SECONDS = 30.0
-FIRST_LINE_SECONDS = 15.0
-"""After the start of a step, and again after a stage has begun to work."""
-
 BEAT_S = 5.0
 """How much of a killed call may be missing."""
 
 
 class ProgressMonitor:
-    """Bars on a terminal, a line now and then elsewhere, and the status file; refreshed from a thread."""
+    """Emits the progress of a stream's stages from a thread. `roles` has the role of each stage, by name."""
 
     def __init__(
         self,
-        console: Console,
         counts: Sequence[StageCount],
+        roles: Mapping[str, Role],
         unit: str = "prompts",
         clock: Callable[[], float] = time.monotonic,
-        label: Callable[[str], str] = str,
     ) -> None:
-        self._console, self._clock, self._label = console, clock, label
+        self._roles, self._clock, self._start = roles, clock, clock()
         self._lock = threading.Lock()
         self._stages = [StageProgress(count, unit) for count in counts]
         self._earlier = COUNTERS.snapshot()
         HEARTBEATS.clear()
-        self._first_line = math.inf
-        self._bars = _bars(console)
-        self._tasks: dict[str, TaskID] = {
-            name: self._bars.add_task(name, total=each.count.total, told="")
-            for name, each in self._shown().items()
-        }
-        self._next_line = clock() + min(FIRST_LINE_SECONDS, LINE_SECONDS)
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Show progress until the block ends."""
+        """Emit progress until the block ends."""
         # Listing very many shards may take a while, and storage may come back: the brake must not end with one miss.
         root = self._stages[0].folder.parent
         poll = poll_seconds(root, POLL_SECONDS)
         with (
-            self._bars,
-            published(root, self.statuses),
-            every(poll, self.refresh, "progress", rest=20, at_end=True, forgive=STORAGE_ERRORS),
+            published(root),
+            _reporting(Progress(self.statuses(), self._roles, 0.0)),
+            every(
+                poll, with_listeners(self.refresh), "progress", rest=20, at_end=True, forgive=STORAGE_ERRORS
+            ),
         ):
             yield
 
@@ -91,7 +80,7 @@ class ProgressMonitor:
         return [each.status for each in self._stages]
 
     def refresh(self) -> None:
-        """Read the new markers and the workers' counters, and redraw."""
+        """Read the new markers and the workers' counters, and emit the progress."""
         with self._lock:
             for each in self._stages:
                 if not each.count.is_complete:
@@ -99,30 +88,9 @@ class ProgressMonitor:
         pools, now = self._pools(), self._clock()
         before, is_next = None, True
         for each in self._stages:
-            was_starting = each.status.state == "starting"
             each.update(pools.get(each.status.name), before if each.count.after else None, is_next, now)
             before, is_next = each.status, is_next and each.count.is_complete
-            if was_starting and each.status.state == "running":
-                self._first_line = min(self._first_line, now + FIRST_LINE_SECONDS)
-        for name, each in self._shown().items():
-            status = each.status
-            self._bars.update(
-                self._tasks[name], total=status.total, completed=status.done, told=status.pace()
-            )
-        if not self._console.is_terminal and now >= min(self._next_line, self._first_line):
-            self._next_line = now + LINE_SECONDS
-            if now >= self._first_line:  # an earlier line has no rate yet
-                self._first_line = math.inf
-            self._print_line()
-
-    def _shown(self) -> dict[str, StageProgress]:
-        """The stage that each label stands for: its first unfinished one, or else its last."""
-        shown: dict[str, StageProgress] = {}
-        for each in self._stages:
-            name = self._label(each.status.name)
-            if name not in shown or shown[name].count.is_complete:
-                shown[name] = each
-        return shown
+        emit(Progress(self.statuses(), self._roles, now - self._start, self._waiting()))
 
     def _pools(self) -> dict[str, PoolActivity]:
         """The activity since this monitor was made, of remote workers or else of this process."""
@@ -130,27 +98,22 @@ class ProgressMonitor:
         local = {name: PoolActivity().with_worker(each) for name, each in own.items() if each.rows_started}
         return local | HEARTBEATS.pools()
 
-    def _print_line(self) -> None:
-        parts = []
-        for name, each in self._shown().items():
-            place = self._stages.index(each)
+    def _waiting(self) -> set[str]:
+        waiting = set()
+        for place, each in enumerate(self._stages):
             status, feeder = each.status, each.count.after
             later = (other.status.state for other in self._stages[place + 1 :])
-            if status.state == "starting" and "running" in later:  # it may wait for a guest's samples
-                continue
+            may_wait_for_guest = status.state == "starting" and "running" in later
             keeps_up = feeder is not None and not feeder.is_complete and feeder.done == status.done
-            if status.state in ("starting", "running") and not keeps_up:
-                pace = status.pace()
-                parts.append(f"{name} {status.done}/{status.total}" + (f" ({pace})" if pace else ""))
-        if parts:
-            self._console.print("  " + "; ".join(parts), highlight=False, soft_wrap=True)
+            if may_wait_for_guest or keeps_up:
+                waiting.add(status.name)
+        return waiting
 
 
 class StepProgress:
-    """A bar for optimizer steps: how far, how long still, and the loss.
+    """Emits the progress of optimizer steps: how far, how long still, and the loss.
 
     Args:
-        console: for the person who waits.
         total: steps.
         artifact: of the stage that trains, whose status is published; None publishes nothing.
         time_left_path: where the workers keep their estimate. Until there is one, the rate of steps is extrapolated.
@@ -159,43 +122,38 @@ class StepProgress:
 
     def __init__(
         self,
-        console: Console,
         total: int,
         artifact: Artifact | None = None,
         time_left_path: Place | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._console, self._artifact, self._clock = console, artifact, clock
-        self._bar = _bars(console)
-        self._task = self._bar.add_task("train", total=total, told="")
+        self._artifact, self._clock, self._start = artifact, clock, clock()
         self._total = total
-        self.status = StageStatus(
-            artifact.name if artifact else "train", "starting", total=total, unit="steps"
-        )
+        self.status = StageStatus(artifact.name if artifact else "train", "starting", 0, total, unit="steps")
         self._time_left_path, self._lock = time_left_path, threading.Lock()
         self._estimate: Estimate | None = None
         self._expected_end: float | None = None
-        self._loss = ""
+        self._loss: float | None = None
         self._first: tuple[int, float] | None = None
-        self._next_line = clock() + min(FIRST_LINE_SECONDS, LINE_SECONDS)
         self._ends = contextlib.ExitStack()
 
     def __enter__(self) -> StepProgress:
-        self._ends.enter_context(self._bar)
-        if self._artifact is not None:
-            self._ends.enter_context(published(self._artifact.folder.parent, lambda: [self.status]))
-        if (path := self._time_left_path) is not None:
-            path.unlink(missing_ok=True)  # of a killed command
-            self._ends.enter_context(
-                every(poll_seconds(path, POLL_SECONDS), self.refresh, "progress", rest=20)
-            )
+        with contextlib.ExitStack() as stack:
+            if self._artifact is not None:
+                stack.enter_context(published(self._artifact.folder.parent))
+            stack.enter_context(_reporting(self._progress(self._start)))
+            if (path := self._time_left_path) is not None:
+                path.unlink(missing_ok=True)  # of a killed command
+                refresh = with_listeners(self.refresh)
+                stack.enter_context(every(poll_seconds(path, POLL_SECONDS), refresh, "progress", rest=20))
+            self._ends = stack.pop_all()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._ends.close()
 
     def update(self, metrics: dict[str, float]) -> None:
-        """Show a finished step."""
+        """Count a finished step."""
         step, now = int(metrics["step"]), self._clock()
         first, begin = self._first = self._first or (step, now)  # the first step's time includes the start
         # Over the whole training: checkpoints and validations come only every so many steps.
@@ -203,45 +161,38 @@ class StepProgress:
         with self._lock:
             speed = metrics.get("tokens_per_second") or None
             self.status = replace(self.status, state="running", done=step, rate=rate, tokens_per_second=speed)
-            self._loss = f"loss {metrics['loss']:.4f}"
+            self._loss = metrics["loss"]
             if rate and self._estimate is None:
                 self._expected_end = now + (self._total - step) / rate
-            self._show(now)
+            self._emit(now)
 
     def refresh(self) -> None:
-        """Show the progress within a step."""
+        """Measure the progress within a step."""
         estimate = Estimate.read(self._time_left_path) if self._time_left_path else None
         with self._lock:
             now = self._clock()
             if estimate is not None and estimate != self._estimate:
                 if self.status.state == "starting":
                     self.status = replace(self.status, state="running", done=math.ceil(estimate.steps) - 1)
-                    self._next_line = min(self._next_line, now + FIRST_LINE_SECONDS)
                 self._estimate, self._expected_end = estimate, now + estimate.seconds_left
-            self._show(now)
+            self._emit(now)
 
-    def _show(self, now: float) -> None:
-        end, step = self._expected_end, self.status.done or 0
+    def _emit(self, now: float) -> None:
+        end = self._expected_end
         self.status = replace(self.status, seconds_left=end - now if end is not None and end > now else None)
-        told = ", ".join(part for part in (self._loss, self.status.pace()) if part)
-        self._bar.update(self._task, completed=step, told=told)
-        if not self._console.is_terminal and now >= self._next_line:
-            self._next_line = now + LINE_SECONDS
-            self._console.print(f"  train {step}/{self._total} steps" + (f" ({told})" if told else ""))
+        emit(self._progress(now))
+
+    def _progress(self, now: float) -> Progress:
+        return Progress([self.status], {self.status.name: Role("train")}, now - self._start, loss=self._loss)
 
 
-def _bars(console: Console) -> Progress:
-    """Bars of one look: name, bar, count, what the task's field `told` says; nothing off a terminal."""
-    return Progress(
-        TextColumn("  {task.description:<20}"),
-        BarColumn(bar_width=28),
-        MofNCompleteColumn(),
-        TextColumn("{task.fields[told]}"),
-        console=console,
-        disable=not console.is_terminal,
-        transient=True,
-        redirect_stderr=os.isatty(2),  # or rich would print the warnings that the Ray runner sends to its log
-    )
+@contextmanager
+def _reporting(first: Progress) -> Iterator[None]:
+    emit(first)
+    try:
+        yield
+    finally:
+        emit(ProgressEnded())
 
 
 @contextlib.contextmanager

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from rayflow.errors import StageError
-from rayflow.pipeline.progress.status_file import StageStatus
+from rayflow.pipeline.progress.events import StageStatus
 from rayflow.pipeline.progress.time_left import CommitClock, Estimate, RateMeter
 from rayflow.pipeline.progress.workers import PoolActivity
 from rayflow.pipeline.stages.base import ShardStage

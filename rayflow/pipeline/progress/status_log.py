@@ -5,16 +5,16 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 
-from rayflow.pipeline.progress.status_file import StageStatus
+from rayflow.pipeline.progress.events import StageStatus
 
-_FINISHED = re.compile(r"✓ (\S+) +(?:([\d,]+) rows)?")
-_RUNNING = re.compile(r"(?:  |; )([\w.-]+) (\d+)/(\d+)( steps)?(?: \(([^)]*)\))?")
+_FINISHED = re.compile(r"✓ (?:[a-z ]+: )?(\S+) +(?:([\d,]+) rows)?")
+_RUNNING = re.compile(r"(?:  |; )(?:[a-z ]+: )?([\w.-]+) (\d+)/(\d+)( steps)?(?: \(([^)]*)\))?")
 _LOST_NODE = re.compile(r"Warning: (Node \w+ \(.*)")
 _SECONDS = {"s": 1, "min": 60, "h": 3600}
 
 
 def read_log(text: str, is_running: bool) -> tuple[list[StageStatus], list[str]]:
-    """The stages of the latest run in a job's output (see `progress`), and the sentences about lost nodes."""
+    """The stages of the latest run in a job's output (see `rayflow.terminal`), and the sentences about lost nodes."""
     stages: dict[str, StageStatus] = {}
     notes = []
     for line in text.splitlines():

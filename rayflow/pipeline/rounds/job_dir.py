@@ -8,10 +8,8 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
-from rich.console import Console
-
 from rayflow.config import RunConfig
-from rayflow.core.formatting import verbatim
+from rayflow.core.events import warn
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import fetched
 from rayflow.pipeline.plan import Plan, committed_stage, stored_stages
@@ -55,7 +53,6 @@ class JobDir:
 
     Args:
         config: the job's.
-        console: told what is recomputed.
         force: stages to recompute in every round.
 
     Attributes:
@@ -66,8 +63,8 @@ class JobDir:
         ArtifactError: the directory holds a job that this configuration cannot continue.
     """
 
-    def __init__(self, config: RunConfig, console: Console, force: Collection[str] = ()) -> None:
-        self.config, self.root, self._console, self._force = config, config.root, console, force
+    def __init__(self, config: RunConfig, force: Collection[str] = ()) -> None:
+        self.config, self.root, self._force = config, config.root, force
         self.history = _history_of(config)
         self.common = loop_config(config, self.history)
         self.prompts = fingerprint(source_identity(config.prompts.train))
@@ -75,7 +72,7 @@ class JobDir:
         self._size, self._batch_size = round_size(config), None
         if config.rounds.prompts_per_round == "auto" and self._size:
             self._batch_size = batch_size(config, num_usable(self.common, self._size))
-        self._snapshots = Snapshots(self.root, console)
+        self._snapshots = Snapshots(self.root)
         self._has_compared_datasets = False
 
     def checked_plans(self) -> list[Plan]:
@@ -145,14 +142,12 @@ class JobDir:
             if outdated is not None:
                 self._reopen(outdated)
             if self.history.results and self.history.rounds[-1].prompts not in ("", self.prompts):
-                self._say(
+                warn(
                     "The training prompts have changed. Finished rounds keep theirs, and further rounds use the new "
                     "ones. To start again: --force-stage prompts."
                 )
                 if self.config.prompts.validation is not None:
-                    self._say(
-                        "Add such prompts to prompts.validation too, or no round can show a gain on them."
-                    )
+                    warn("Add such prompts to prompts.validation too, or no round can show a gain on them.")
             if self.history.results:
                 store_config(self.config)
             yield
@@ -198,7 +193,7 @@ class JobDir:
                 self.root / round_name(start)
             ):
                 number = start
-            self._say(
+            warn(
                 f"The job is recomputed from round {number}. Later rounds are moved to {self.root / '.replaced'}."
             )
             plan = self.plan(number, evaluated=True)
@@ -230,9 +225,7 @@ class JobDir:
             if begun == round_ or history.is_sequence:
                 round_ = replace(round_, prompts=begun.prompts or round_.prompts)
             else:
-                self._say(
-                    f"{begun.name} starts again, because its starting model, prompts or rate have changed."
-                )
+                warn(f"{begun.name} starts again, because its starting model, prompts or rate have changed.")
                 set_aside_round(self.root / begun.name)
         history.put(self._with_validation(round_))
         history.stop, history.max_drift = None, self.config.limits.max_drift
@@ -257,7 +250,7 @@ class JobDir:
                 self._has_compared_datasets |= is_due
                 if is_due and stored.identity["content"] != source_digest(source):
                     validation = grown_validation(self.config, history.validation)
-                    self._say(
+                    warn(
                         f"Rounds are now compared on {validation.num_prompts:,} prompts of the changed {source.name}."
                     )
                 break
@@ -277,14 +270,11 @@ class JobDir:
     def renew(self, plan: Plan, force: Collection[str]) -> None:
         """See `renewal.renew`."""
         shares = not self.config.rounds.resample and plan.config.name != round_name(1)
-        renew(plan, self.plan(1) if shares else None, list(force), self._console)
+        renew(plan, self.plan(1) if shares else None, list(force))
 
     def shared(self, plan: Plan) -> Sequence[str]:
         """The stages of a round that are round 1's files."""
         return () if self.config.rounds.resample or plan.config.name == round_name(1) else plan.shared
-
-    def _say(self, text: str) -> None:
-        self._console.print(f"[yellow]{verbatim(text)}[/]", soft_wrap=True, highlight=False)
 
 
 def _history_of(config: RunConfig) -> History:

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from rich.console import Console
-
 from rayflow.config import RunConfig
 from rayflow.models.resolve import model_digest
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan, committed_stage
-from rayflow.pipeline.progress.listing import RoundListing
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.stages.base import Stage
@@ -38,10 +35,10 @@ def set_aside_scores(plan: Plan) -> None:
             plan.artifacts[name].set_aside()
 
 
-def score_again(plan: Plan, runner: Runner, console: Console) -> None:
+def score_again(plan: Plan, runner: Runner) -> None:
     """Run what `set_aside_scores` has removed."""
     if left := {stage.name for stage in plan.left()}:
-        Pipeline(plan, runner, console, listing=RoundListing).run(only=left, quiet=True, is_checked=True)
+        Pipeline(plan, runner, is_summarized=True).run(only=left, quiet=True, is_checked=True)
 
 
 def _scoring(plan: Plan) -> list[str]:

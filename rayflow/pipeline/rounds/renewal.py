@@ -12,9 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from rich.console import Console
-
 from rayflow.config import RunConfig
+from rayflow.core.events import warn
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.execute import make_way
 from rayflow.pipeline.plan import Plan, stored_stages
@@ -75,14 +74,13 @@ def has_stamp(root: Place, stamp: dict[str, float]) -> bool:
     )
 
 
-def renew(plan: Plan, first: Plan | None, force: Sequence[str], console: Console) -> None:
+def renew(plan: Plan, first: Plan | None, force: Sequence[str]) -> None:
     """Make way in a round for what is to be redone, and share the first round's samples and scores.
 
     Args:
         plan: the round's; the rounds before it are finished.
         first: the first round's, if its samples and scores are this round's too; None if it has its own.
         force: stages to redo in every round.
-        console: for the person who waits.
 
     Raises:
         ArtifactError: another configuration made what is stored; nothing was set aside.
@@ -94,9 +92,9 @@ def renew(plan: Plan, first: Plan | None, force: Sequence[str], console: Console
         old = outdated(plan, first)
         if old:
             redo = plan.dependents([*forced, *old])
-            console.print(f"[yellow]Recomputed, because an earlier round has changed:[/] {', '.join(redo)}.")
+            warn(f"{', '.join(redo)}.", label="Recomputed, because an earlier round has changed:")
         code = check_code(plan, [*forced, *old])
-        code.say(console)
+        warn(code.message)
         make_way(plan, code.redo)
         code.store(plan)
         if first is not None:

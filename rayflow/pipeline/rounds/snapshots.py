@@ -6,8 +6,6 @@ import time
 from collections import Counter
 from dataclasses import replace
 
-from rich.console import Console
-
 from rayflow.core.rows import Prompt
 from rayflow.core.schema import to_table
 from rayflow.errors import DataError
@@ -33,8 +31,8 @@ class Snapshots:
         root: the job's directory.
     """
 
-    def __init__(self, root: Place, console: Console) -> None:
-        self._folder, self._console = root / DIRECTORY, console
+    def __init__(self, root: Place) -> None:
+        self._folder = root / DIRECTORY
         self._taken: dict[str, Artifact] = {}
 
     def take(self, plan: Plan) -> None:
@@ -71,7 +69,7 @@ class Snapshots:
             return artifact
         delete(artifact.folder, first=WHOLE_BY[::-1])
         artifact.begin(identity, num_shards=None)
-        outcomes = stage.read_with_progress(self._console, taken)
+        outcomes = stage.read_with_progress(taken)
         own = (each for each in outcomes if isinstance(each, Prompt) or each.reason != OTHER_SPLIT)
         for index, (rows, failures) in enumerate(shards_of(own, _SHARD_SIZE)):
             artifact.shards.write(index, to_table(rows, stage.writes), failures=failures)

@@ -7,9 +7,8 @@ import secrets
 from dataclasses import asdict
 from functools import partial
 
-from rich.console import Console
-
 from rayflow.config import RunConfig
+from rayflow.core.events import inform
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import CHECKSUMS
 from rayflow.pipeline.plan import Plan, stored_stages
@@ -31,7 +30,7 @@ _TARGET = 0.9
 _MAX_SCALINGS = 3
 
 
-def scale_back(plan: Plan, runner: Runner, console: Console) -> bool:
+def scale_back(plan: Plan, runner: Runner) -> bool:
     """Move a model that has passed the drift limit towards the original. True if its drift must be measured again.
 
     The job's entire update is scaled, and not only this round's: at the limit, that one alone would shrink to nothing.
@@ -52,9 +51,7 @@ def scale_back(plan: Plan, runner: Runner, console: Console) -> bool:
             runner.start([])
             start = drift_start(config)
             average = partial(write_average, start, model, scale, train.folder / _SCALED)
-            if runner.beside_trainers(
-                lambda log: why_not_averaged(start, model) or average(log), console.print
-            ):
+            if runner.beside_trainers(lambda log: why_not_averaged(start, model) or average(log), inform):
                 return False
         finally:
             runner.stop()

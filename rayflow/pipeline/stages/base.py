@@ -16,7 +16,6 @@ from dataclasses import dataclass, fields
 from typing import Any, ClassVar, Literal
 
 import pyarrow as pa
-from rich.console import Console
 
 from rayflow.config import PoolOptions, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
@@ -231,8 +230,6 @@ class StageContext:
         identity: what to store as its identity.
         artifacts: every stage's folder, by name.
         runner: where heavy work goes.
-        console: for the person who waits.
-        on_step: told of every optimizer step's metrics.
         run_steps: runs or resumes further steps in a directory inside the stage's. Returns their artifacts, with
             those of the stages that they read.
     """
@@ -241,8 +238,6 @@ class StageContext:
     identity: dict[str, Any]
     artifacts: dict[str, Artifact]
     runner: Any
-    console: Console
-    on_step: Callable[[dict[str, float]], None] = lambda metrics: None  # noqa: E731
     run_steps: Callable[[Sequence[Step], Place], dict[str, Artifact]] = lambda steps, folder: {}  # noqa: E731
     fused_layers: FusedLayers = "auto"
 

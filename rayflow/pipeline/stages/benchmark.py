@@ -15,6 +15,7 @@ import numpy as np
 from rayflow.config import EvaluationOptions, RunConfig
 from rayflow.config.benchmarks import BenchmarkOptions
 from rayflow.config.evaluate import IntervalOptions
+from rayflow.core.events import inform
 from rayflow.core.ids import prompt_id
 from rayflow.core.options import build
 from rayflow.core.rows import (
@@ -318,7 +319,7 @@ class BenchmarkStage(WholeStage):
         if self.training is None:
             return None
         training = self.training.artifact or context.artifacts["prompts"]
-        context.console.print(f"Searching the training data for the questions of {self.options.title}.")
+        inform(f"Searching the training data for the questions of {self.options.title}.")
         texts = (text for row in _rows(questions, Prompt) for text in original_questions(original(row)))
         asked = Benchmarks((text, self.options.name) for text in texts)
         return sum(bool(asked.found_in(row)) for row in _rows(training, self.training.record))

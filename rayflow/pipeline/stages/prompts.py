@@ -11,9 +11,8 @@ from dataclasses import dataclass
 from itertools import chain, count
 from typing import Any
 
-from rich.console import Console
-
 from rayflow.config import PromptSource
+from rayflow.core.events import inform
 from rayflow.core.rows import Example, Failure, GivenPrompt, LabelledExample, Prompt
 from rayflow.core.schema import from_table, to_table
 from rayflow.errors import ArtifactError, DataError
@@ -95,9 +94,9 @@ class PromptStage(WholeStage):
             return read(self.source, self.writes, look, taken, has_all_splits=self.has_all_splits)
         return self._read_span(*self.span, look, taken)
 
-    def read_with_progress(self, console: Console, taken: Counter[str]) -> Iterator[Prompt | Failure]:
-        """`read`, which prints the number of rows read."""
-        look = _progress(console, self.name)
+    def read_with_progress(self, taken: Counter[str]) -> Iterator[Prompt | Failure]:
+        """`read`, which emits the number of rows read."""
+        look = _progress(self.name)
         # A reader that nobody looks at is faster, but a log gives its first row only after it has read them all.
         return self.read(look, taken) if self.is_grouped else _counted(self.read(taken=taken), look)
 
@@ -157,7 +156,7 @@ class PromptStage(WholeStage):
                     f"holds different prompts. Use --force-stage {self.name}."
                 )
 
-        shards = self._shards(size, self.read_with_progress(context.console, taken), reasons)
+        shards = self._shards(size, self.read_with_progress(taken), reasons)
         first = iter([next(shards)])  # a file without prompts begins nothing; an iterator lets go of the rows
         artifact.begin(context.identity, num_shards=None, shard_size=size)
         return sum(1 for _ in ahead(write, enumerate(chain(first, shards)), width_of(artifact.folder)))
@@ -176,14 +175,14 @@ class PromptStage(WholeStage):
             raise no_prompts(self.source, num_failures, example)
 
 
-def _progress(console: Console, name: str) -> Look:
-    """Prints the number of rows read, each time that it has doubled."""
+def _progress(name: str) -> Look:
+    """Emits the number of rows read, each time that it has doubled."""
     numbers, due = count(1), _FIRST_PROGRESS
 
     def look(row: object) -> None:
         nonlocal due
         if next(numbers) == due:
-            console.print(f"  {name}: {due:,} rows read", highlight=False)
+            inform(f"  {name}: {due:,} rows read")
             due *= 2
 
     return look

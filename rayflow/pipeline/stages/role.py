@@ -9,6 +9,20 @@ Purpose = Literal["training", "stay_close", "validation", "evaluation", "benchma
 Task = Literal["read", "source", "sample", "score", "select", "prepare", "train", "measure", "result"]
 ComparedModel = Literal["", "policy", "baseline", "original"]
 
+_STEP_OF_TASK = {"read": "prompts", "source": "sample", "prepare": "prepare training"}
+_STEP_OF_SIDE = {
+    "policy": "test trained model",
+    "baseline": "test baseline",
+    "original": "test original model",
+}
+_STEP_OF_PURPOSE = {
+    "stay_close": "prepare training",
+    "validation": "validate",
+    "evaluation": "evaluate",
+    "benchmark": "benchmark",
+    "drift": "check other tasks",
+}
+
 
 @dataclass(frozen=True)
 class Role:
@@ -29,3 +43,12 @@ class Role:
     def is_held_out(self) -> bool:
         """Whether its prompts are those of the final evaluation or of a benchmark."""
         return self.purpose in ("evaluation", "benchmark")
+
+    @property
+    def step_name(self) -> str:
+        """The plain name under which users see the stage, in every kind of job."""
+        if self.purpose == "training":
+            return _STEP_OF_TASK.get(self.task, self.task)
+        if self.purpose == "evaluation" and self.side:
+            return _STEP_OF_SIDE[self.side]
+        return _STEP_OF_PURPOSE[self.purpose]

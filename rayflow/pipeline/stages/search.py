@@ -17,7 +17,8 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from rayflow.core.formatting import duration, percent, verbatim
+from rayflow.core.events import inform, warn
+from rayflow.core.formatting import duration, percent
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Row
 from rayflow.core.verdict_rules import Rule
@@ -113,7 +114,7 @@ class SearchStage(TrainStage):
                 )
                 rate, scale = point
                 if scale < 1 and (reason := self._why_not_averaged(context, rate)):
-                    context.console.print(f"[yellow]No averages are tried:[/] {verbatim(reason)}.")
+                    warn(f"{reason}.", label="No averages are tried:")
                     assert options.choose is not None
                     choose = options.choose.model_copy(update={"scales": ()})
                     options = options.model_copy(update={"choose": choose})
@@ -124,12 +125,10 @@ class SearchStage(TrainStage):
                 break
             write_json(state, {"candidates": [asdict(each) for each in candidates]})
             if len(candidates) > 1:
-                context.console.print(verbatim(_line(candidates[-1])), soft_wrap=True, highlight=False)
+                inform(_line(candidates[-1]))
             if unmeasured(candidates) == candidates[-1:]:
                 told = f"{candidates[-1].reasons[Rule.FLAT]} A trained model will be kept."
-                context.console.print(
-                    f"[yellow]The reward cannot tell the models apart.[/] {told}", soft_wrap=True
-                )
+                warn(told, label="The reward cannot tell the models apart.")
         return sizes | self._keep(context, candidates) | {"candidates": [asdict(each) for each in candidates]}
 
     def _start(self, context: StageContext) -> Candidate:
@@ -156,17 +155,16 @@ class SearchStage(TrainStage):
         model = self._model(folder, rate, scale)
         if scale < 1 and not (model / CHECKSUMS).is_file():
             average = partial(write_average, self.model, training / "model", scale, model)
-            context.runner.beside_trainers(average, context.console.print)
+            context.runner.beside_trainers(average, inform)
         elif scale == 1 and not (training / _TRAINED).exists():
             training.mkdir(parents=True, exist_ok=True)
             choose = self.options.choose if self.options.validates_checkpoints else None
             options = self.options.model_copy(update={"choose": choose})
             options = options if options.is_adaptive else options.model_copy(update={"learning_rate": rate})
-            tracked = replace(
-                context, on_step=lambda m: context.on_step(m | {"step": steps_done + m["step"]})
-            )
             try:
-                result = self._train(tracked, replace(job, options=options, output_dir=training), num_steps)
+                result = self._train(
+                    context, replace(job, options=options, output_dir=training), num_steps, steps_done
+                )
             except DivergedError:
                 is_named = self.options.learning_rate != "auto"
                 if is_named and not self.options.validates:  # no other rate will ever be tried
@@ -224,9 +222,7 @@ class SearchStage(TrainStage):
         from rayflow.training.averaging import why_not_averaged
 
         start, trained = self.model, self._model(context.artifact.folder, rate, 1.0)
-        return context.runner.beside_trainers(
-            lambda log: why_not_averaged(start, trained), context.console.print
-        )
+        return context.runner.beside_trainers(lambda log: why_not_averaged(start, trained), inform)
 
     def _delete_losers(
         self,
@@ -253,7 +249,7 @@ class SearchStage(TrainStage):
         if not (target / CHECKSUMS).is_file():
             delete(target)
             if best.learning_rate is None:
-                context.runner.beside_trainers(lambda log: write_start(start, target), context.console.print)
+                context.runner.beside_trainers(lambda log: write_start(start, target), inform)
             else:
                 move(self._model(folder, best.learning_rate, best.scale), target, last=(CHECKSUMS,))
         self._delete_losers(folder, candidates, (), None)

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from rayflow.core.formatting import verbatim
+from rayflow.core.events import emit, inform, warn, with_listeners
 from rayflow.core.options import build
 from rayflow.core.rows import (
     EncodedTarget,
@@ -35,6 +35,7 @@ from rayflow.models.loading import ranker_form
 from rayflow.models.prefix_sharing import why_not_shared
 from rayflow.models.resolve import read_config
 from rayflow.pipeline.checks.models import check_training, check_whole
+from rayflow.pipeline.progress.events import OptimizerStep
 from rayflow.pipeline.progress.monitor import StepProgress
 from rayflow.pipeline.stages.base import (
     CheckContext,
@@ -153,13 +154,13 @@ class TrainStage(WholeStage):
         if not units.sum():
             raise NothingToLearnError(_NOTHING_TO_TRAIN_ON[loss.unit])
         if self.warning is not None and (warning := self.warning(context.artifacts)):
-            context.console.print(f"[yellow]{verbatim(warning)}[/]", soft_wrap=True, highlight=False)
+            warn(warning)
         judge = None
         if self.validation is not None and self.options.validates_checkpoints:
             rows = [context.artifacts[name] for name in self.validation.inputs]
             judge = self.validation.judge(rows, folder, self.seed, self.options.precision)
         if unshared := self.why_unshared():
-            context.console.print(f"[yellow]Training runs without prefix sharing:[/] {unshared}.")
+            warn(f"{unshared}.", label="Training runs without prefix sharing:")
         job = TrainJob(
             self.options,
             self.model,
@@ -199,21 +200,25 @@ class TrainStage(WholeStage):
             pq.write_table(table, pending)
         return path
 
-    def _train(self, context: StageContext, job: TrainJob, total: int) -> dict[str, Any]:
+    def _train(
+        self, context: StageContext, job: TrainJob, total: int, steps_before: int = 0
+    ) -> dict[str, Any]:
+        """`steps_before` counts the steps of a search's earlier trainings."""
         from rayflow.training.memory_settings import MemorySettings
         from rayflow.training.out_of_memory import train_within_memory
 
-        with StepProgress(context.console, total, context.artifact, job.time_left_path) as progress:
+        with StepProgress(total, context.artifact, job.time_left_path) as progress:
 
+            @with_listeners  # Ray's runner calls it from a thread
             def on_step(metrics: dict[str, float]) -> None:
                 progress.update(metrics)
-                context.on_step(metrics)
+                emit(OptimizerStep(metrics | {"step": steps_before + metrics["step"]}))
 
             history = train_within_memory(
                 job,
                 lambda job, on_step: context.runner.train(job, self.pool, self.max_restarts, on_step),
                 on_step,
-                lambda line: context.console.print(verbatim(line), soft_wrap=True, highlight=False),
+                inform,
             )
         settings = MemorySettings.read(job.memory_path)
         return {
@@ -232,7 +237,7 @@ class TrainStage(WholeStage):
         if are_whole(path):
             return
         if path.exists():
-            context.console.print(f"[yellow]{verbatim(path)} is corrupt:[/] it is rewritten.", soft_wrap=True)
+            warn("it is rewritten.", label=f"{path} is corrupt:")
         write_groups(path, self._groups(context, wanted))
 
     def _groups(self, context: StageContext, wanted: Needs) -> Iterator[TrainingGroup]:

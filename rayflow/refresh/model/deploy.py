@@ -15,9 +15,8 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from typing import IO
 
-from rich.console import Console
-
 from rayflow.config.refresh import PromoteOptions
+from rayflow.core.events import inform
 from rayflow.errors import ConfigError, RayflowError
 from rayflow.models.downcast import default_dtype
 from rayflow.pipeline.rated_models import raters_objection
@@ -95,7 +94,7 @@ def check_hook(options: PromoteOptions) -> None:
         )
 
 
-def deploy(folder: RefreshFolder, pointer: Pointer, console: Console) -> None:
+def deploy(folder: RefreshFolder, pointer: Pointer) -> None:
     """Run the hook for the model in service, and record its success; call under the serving lease.
 
     Raises:
@@ -106,9 +105,7 @@ def deploy(folder: RefreshFolder, pointer: Pointer, console: Console) -> None:
     hook = read_deployment(folder)
     # Until it succeeds the hook is due, also if it is run again by hand and breaks off halfway.
     store_deployment(folder, replace(hook, change=-1))
-    console.print(
-        f"Deploying model {pointer.version}: {' '.join(hook.command)}", markup=False, soft_wrap=True
-    )
+    inform(f"Deploying model {pointer.version}: {' '.join(hook.command)}")
     variables = {
         "RAYFLOW_MODEL": pointer.model,
         "RAYFLOW_MODEL_VERSION": str(pointer.version),
@@ -124,7 +121,7 @@ def deploy(folder: RefreshFolder, pointer: Pointer, console: Console) -> None:
         output.seek(max(0, os.fstat(output.fileno()).st_size - _OUTPUT_BYTES))
         said = hide(output.read(_OUTPUT_BYTES).decode(errors="replace")).strip()
     if said:
-        console.print(said, markup=False, highlight=False, soft_wrap=True)
+        inform(said)
     if problem:
         last = f" ({said.splitlines()[-1][:300]})" if said else ""
         raise DeployError(

@@ -8,12 +8,12 @@ from functools import cached_property
 from typing import Any
 
 import numpy as np
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.config.load import as_settings
 from rayflow.config.refresh import PromoteOptions, RefreshConfig
+from rayflow.core.events import inform
 from rayflow.core.rows import Prompt
 from rayflow.core.schema import schema_of
 from rayflow.models.chat.episode import episodes_of, with_episodes
@@ -115,7 +115,7 @@ class Training:
             return False
         return not any(map(code.changes_in, self._artifacts.values()))
 
-    def run(self, console: Console, retry_failed: bool = False) -> None:
+    def run(self, retry_failed: bool = False) -> None:
         """Train, or resume.
 
         With `refresh.promote` stages of other settings, or of another model in service, are computed again. Without it
@@ -124,7 +124,7 @@ class Training:
         Raises:
             BusyError: another process is training on this version.
         """
-        console.print(self.plan.description, highlight=False, soft_wrap=True)
+        inform(self.plan.description)
         if not (self._groups / CARD).exists():
             delete_remains(self._groups)
             is_exported = self.plan.config.source == "sampled" and not self._has_rounds
@@ -133,7 +133,7 @@ class Training:
         if is_gated and _is_other_job(self.config):
             delete(self.config.root, first=("summary.json",))
         outdated = self._outdated_stages() if is_gated and not self._has_rounds else []
-        job.run(self.config, console, force=outdated, retry_failed=retry_failed, is_gated=is_gated)
+        job.run(self.config, force=outdated, retry_failed=retry_failed, is_gated=is_gated)
         vars(self).pop("_artifacts", None)  # another round may be the best now
         learned = stored_prompts(PreferenceTable(self._folder.table), self._version, ())
         write_prompt_format(self.model, prompt_format(self.plan.config, learned))

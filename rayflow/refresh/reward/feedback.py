@@ -11,11 +11,11 @@ from itertools import chain
 from typing import Any
 
 import numpy as np
-from rich.console import Console
 
 from rayflow.config import PromptSource
 from rayflow.config.refresh import FeedbackOptions, RefreshConfig, source_of_day
 from rayflow.config.reward import RewardConfig
+from rayflow.core.events import inform, only_listening
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Example, Failure, Prompt
 from rayflow.core.stats import sign_flip_p
@@ -65,9 +65,9 @@ class _SomeRows(PreferenceStage):
 class FeedbackStep:
     """See the module. `config` has the reward as the user wrote it, and `{date}` in its paths."""
 
-    def __init__(self, config: RefreshConfig, folder: RefreshFolder, day: str, console: Console) -> None:
+    def __init__(self, config: RefreshConfig, folder: RefreshFolder, day: str) -> None:
         assert config.refresh.feedback is not None
-        self._config, self._folder, self._day, self._console = config, folder, day, console
+        self._config, self._folder, self._day = config, folder, day
         self._options: FeedbackOptions = config.refresh.feedback
         self._job = serving.retrained_job(config)[1] if self._options.retrain else None
         self.warnings: list[str] = []
@@ -218,8 +218,8 @@ class FeedbackStep:
 
         rows = self._rows("prompts", source, trains)
         plan = replace(plan, steps=((rows,), (plan.stages["encode"],), (plan.stages["train"],)))
-        self._console.print("Retraining the reward.")
-        Pipeline(plan, make_runner(config), self._console).run(quiet=True)
+        inform("Retraining the reward.")
+        Pipeline(plan, make_runner(config)).run(quiet=True)
         return plan.artifacts["train"].folder / "model"
 
     def _judged(self, directory: Place, reward: KindOptions, ids: set[str]) -> list[JudgedRow]:
@@ -235,7 +235,8 @@ class FeedbackStep:
             pool=config.compute.score,
         )
         plan = Plan(config, ((rows,), (judge,)))
-        Pipeline(plan, make_runner(config), Console(quiet=True)).run()
+        with only_listening():
+            Pipeline(plan, make_runner(config)).run()
         return list(judged_rows(list(plan.artifacts.values())))
 
     def _rows(self, name: str, source: PromptSource, keeps: Callable[[Prompt], bool]) -> _SomeRows:

@@ -11,9 +11,9 @@ from typing import Any
 
 import numpy as np
 import pyarrow.compute as pc
-from rich.console import Console
 
 from rayflow.config.refresh import RefreshConfig
+from rayflow.core.events import inform, only_listening
 from rayflow.core.rows import Prompt, Scores
 from rayflow.core.schema import schema_of
 from rayflow.errors import StageError
@@ -33,7 +33,7 @@ DIRECTORY = "rescore"
 
 
 def rescored_changes(
-    config: RefreshConfig, table: PreferenceTable, version: int, attempt: Place, console: Console
+    config: RefreshConfig, table: PreferenceTable, version: int, attempt: Place
 ) -> np.ndarray:
     """[prompts, 2] for a version's newest rows: the mean absolute change of the rewards, and `reversed_share`.
 
@@ -45,18 +45,20 @@ def rescored_changes(
     directory.mkdir(parents=True)
     todo = directory / "todo.jsonl"
     todo.write_text("".join(line(_prompt(row)) for row in rows.values()), encoding="utf-8")
-    console.print(f"Checking the reward: {len(rows)} prompts of version {version} are scored again.")
+    inform(f"Checking the reward: {len(rows)} prompts of version {version} are scored again.")
     plan = data_plan(config, directory / "run", todo)
-    pipeline = Pipeline(plan, make_runner(plan.config), Console(quiet=True), paid_by=attempt / "run")
+    pipeline = Pipeline(plan, make_runner(plan.config), paid_by=attempt / "run")
 
     def responses(stage: SampleStage, wanted: set[str]) -> list[list[Any]]:
         return [[candidates_of(rows[key], stage) for key in sorted(wanted)]]
 
-    pipeline.run(only=["prompts"])
+    with only_listening():
+        pipeline.run(only=["prompts"])
     fill_samples(plan, responses)
     scores, changes = plan.artifacts["score"], []
     try:
-        pipeline.run(only=["prompts", "sample", "score"])
+        with only_listening():
+            pipeline.run(only=["prompts", "sample", "score"])
     except StageError:
         if not scores.exists or not any(scores.shards.failures()):  # the machines', not the reward's
             raise

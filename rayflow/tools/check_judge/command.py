@@ -8,13 +8,14 @@ from typing import Any
 
 from rich.console import Console
 
+from rayflow.core.events import emit_all
 from rayflow.core.formatting import count
 from rayflow.core.rows import Example
 from rayflow.endpoints.estimate import summed
 from rayflow.endpoints.ledger import read_ledger, total
 from rayflow.endpoints.options import check_prices
 from rayflow.errors import ConfigError
-from rayflow.pipeline.checks.spend import StageCalls, print_calls
+from rayflow.pipeline.checks.spend import StageCalls, call_findings
 from rayflow.report.page import strict
 from rayflow.runtime.signals import stoppable
 from rayflow.storage.artifact import fingerprint
@@ -114,7 +115,7 @@ def _estimate(
         say(console, f"{count(num_rows - len(rows), 'row')} judged earlier; --force judges them again.")
     calls = summed(each for row in rows for each in grader.calls(row))
     if calls:
-        print_calls([StageCalls(STAGE, each) for each in calls], console)
+        emit_all(call_findings([StageCalls(STAGE, each) for each in calls]))
     return [{"source": each.source, **each.usage.numbers()} for each in calls]
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import numpy as np
 from rich.console import Console
 
+from rayflow.core.events import inform
 from rayflow.core.formatting import verbatim
 from rayflow.core.options import KindOptions, build
 from rayflow.core.rows import Lengths, Scores, Task, Texts
@@ -20,7 +21,7 @@ from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pairing.right_wrong import RightWrong
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.result import say_source
+from rayflow.pipeline.result import source_note
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.beta import reward_batches, stacked, task_names, usual_size
 from rayflow.report.names import title_of
@@ -62,7 +63,7 @@ def diagnose(
         ConfigError, DataError: a setting or the rewards leave nothing to choose.
     """
     plan = open_plan(folder)
-    say_source(folder, console)
+    inform(source_note(folder))
     with console.status("Reading the scores"):
         tasks = diagnose_tasks(plan, betas, num_accepted, kl_budget)
     about, first = subject(plan, str(folder)), tasks[0]

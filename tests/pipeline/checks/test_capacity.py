@@ -30,6 +30,7 @@ from rayflow.pipeline.plans.evaluation import build_evaluation_plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.ray import nodes as ray_gpus
 from rayflow.runtime.gpu_specs import GIB, Gpu
+from rayflow.terminal.listener import printing_to
 from rayflow.training.activations import Activations
 from rayflow.training.memory import CHOSEN, ModelSize, state_bytes
 from tests.pipeline.conftest import prompt_file, settings  # noqa: F401
@@ -61,7 +62,8 @@ def sized(monkeypatch: pytest.MonkeyPatch, size: ModelSize) -> None:
 def dry_run(settings: dict, **changed: Any) -> str:  # noqa: F811
     text = io.StringIO()
     made = RunConfig.model_validate(settings)
-    job.run(override(made, changed) if changed else made, Console(file=text, width=150), dry_run=True)
+    with printing_to(Console(file=text, width=150)):
+        job.run(override(made, changed) if changed else made, dry_run=True)
     return text.getvalue()
 
 
@@ -291,9 +293,9 @@ def test_a_part_is_not_refused_for_the_training_after_it(
     on_gpus["compute"] |= {"runner": "local", "address": None, "sample": {}, "reference": {"num_gpus": 0}}
     made = RunConfig.model_validate(on_gpus)
     for dry in (True, False):
-        job.run(made, Console(quiet=True), dry_run=dry, until="select")
+        job.run(made, dry_run=dry, until="select")
         with pytest.raises(ConfigError, match="'train' cannot fit"):
-            job.run(made, Console(quiet=True), dry_run=dry)
+            job.run(made, dry_run=dry)
 
 
 def test_a_joined_cluster_is_asked_for_its_gpus(on_gpus: dict, monkeypatch: pytest.MonkeyPatch) -> None:

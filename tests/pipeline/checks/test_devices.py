@@ -5,10 +5,12 @@ import yaml
 from rich.console import Console
 
 from rayflow.config import RunConfig
+from rayflow.core.events import emit_all
 from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.devices import check_devices
-from rayflow.pipeline.checks.dry_run import print_plan
+from rayflow.pipeline.checks.dry_run import plan_findings
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.terminal.listener import printing_to
 from tests.pipeline.checks.test_capacity import on_gpus  # noqa: F401
 
 
@@ -32,7 +34,8 @@ def plan_of(settings, reward=None, **pools):
     ],
 )
 def test_the_reference_pass_takes_the_trainers_gpus_unless_it_is_set(reference, shown, on_gpus, capsys):  # noqa: F811
-    print_plan(plan_of(on_gpus, reference=reference), Console(width=200))
+    with printing_to(Console(width=200)):
+        emit_all(plan_findings(plan_of(on_gpus, reference=reference)))
     (line,) = (each for each in capsys.readouterr().out.splitlines() if "-reference " in each)
     assert shown in " ".join(line.split())
 

@@ -13,6 +13,7 @@ from rich.console import Console
 from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import DataError
+from rayflow.terminal.listener import printing_to
 from tests.rewards.conftest import (  # noqa: F401
     TEMPLATE,
     chat_model,
@@ -30,7 +31,8 @@ USER = {"role": "user", "content": "a story"}
 def output(settings: dict, reward: dict[str, Any], dry_run: bool = True) -> str:
     printed = io.StringIO()
     config = RunConfig.model_validate({**settings, "reward": reward})
-    job.run(config, Console(file=printed, width=300), dry_run=dry_run, until="score")
+    with printing_to(Console(file=printed, width=300)):
+        job.run(config, dry_run=dry_run, until="score")
     return printed.getvalue()
 
 

@@ -12,6 +12,7 @@ from rich.console import Console
 from rayflow import job
 from rayflow.config import RunConfig, load_config
 from rayflow.pipeline.checks.settings import unread_settings
+from rayflow.terminal.listener import printing_to
 
 PROMPTS = {"path": "held-out.jsonl"}
 GIVEN = {"source": "direct", "select": None, "pair": None}
@@ -103,5 +104,6 @@ def test_the_configurations_that_come_with_it_have_nothing_idle(path: Path) -> N
 def test_it_is_said_before_anything_begins(settings: dict) -> None:
     text = io.StringIO()
     config = changed(settings, {"rounds": {"resample": False}})
-    job.run(config, Console(file=text, width=200), dry_run=True)
+    with printing_to(Console(file=text, width=200)):
+        job.run(config, dry_run=True)
     assert text.getvalue().startswith("There is one round")

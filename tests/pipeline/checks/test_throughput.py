@@ -17,6 +17,7 @@ from rich.console import Console
 from rayflow.cluster import workload
 from rayflow.cluster.sizing import ClusterOptions, compute_settings
 from rayflow.config import RunConfig
+from rayflow.core.events import emit_all
 from rayflow.engines.vllm import VllmEngine
 from rayflow.errors import ConfigError
 from rayflow.models.kv_cache import cache_of
@@ -25,6 +26,7 @@ from rayflow.pipeline.checks import capacity, capacity_table, row_counts
 from rayflow.pipeline.checks.throughput import Sampler, shard_size_for
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.runtime.gpu_specs import GIB, KNOWN
+from rayflow.terminal.listener import printing_to
 from rayflow.training.memory import ModelSize
 from tests.pipeline.conftest import prompt_file, settings  # noqa: F401
 from tests.pipeline.helpers import run_data
@@ -171,8 +173,8 @@ def job(settings: dict, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Job:
 def planned(config: RunConfig) -> tuple[dict[str, capacity.Need], str]:
     plan, console = build_run_plan(config), Console(width=80)
     found = capacity.needs(plan)
-    with console.capture() as captured:
-        capacity_table.print_needs(plan, found, console)
+    with console.capture() as captured, printing_to(console):
+        emit_all(capacity_table.capacity_findings(plan, found))
     return {need.stage: need for need in found}, captured.get()
 
 

@@ -14,12 +14,15 @@ import numpy as np
 import pytest
 from rich.console import Console
 
+from rayflow.core.events import listening
 from rayflow.pipeline.progress import monitor as progress
+from rayflow.pipeline.progress.events import StageStatus
 from rayflow.pipeline.progress.stage import StageCount
-from rayflow.pipeline.progress.status_file import StageStatus
 from rayflow.pipeline.progress.workers import Heartbeat, Heartbeats
+from rayflow.pipeline.stages.role import Role
 from rayflow.runtime.activity import Counters
 from rayflow.storage.artifact import Marker
+from rayflow.terminal.listener import Terminal
 
 SHARD = 8
 
@@ -121,7 +124,9 @@ def simulate(
         )
         counts.append(count)
     text = io.StringIO()
-    monitor = progress.ProgressMonitor(Console(file=text, width=300), counts, clock=lambda: now)
+    terminal = Terminal(Console(file=text, width=300))
+    roles = {pool.name: Role("sample" if pool.name == "sample" else "score") for pool in pools}
+    monitor = progress.ProgressMonitor(counts, roles, clock=lambda: now)
     queues = [deque(range(num_shards)), *(deque() for _ in pools)]
     workers = [[_Worker(pool, lambda: now) for _ in pool.starts] for pool in pools]
     history, lines = [], []
@@ -140,7 +145,8 @@ def simulate(
             queues[place + 1].extend(worker.work())
             if worker.pool.reports != "nothing":
                 beats.note(f"{place}-{number}", Heartbeat(worker.counters.snapshot(), now))
-        monitor.refresh()
+        with listening(terminal):
+            monitor.refresh()
         history.append(monitor.statuses())
         lines += [(now, line) for line in text.getvalue().splitlines()[len(lines) :]]
     for worker in (each for pool in workers for each in pool):

@@ -16,12 +16,13 @@ from rayflow.core.formatting import duration
 from rayflow.pipeline.progress.monitor import StepProgress, stopwatch
 from rayflow.pipeline.progress.stage import StageCount
 from rayflow.storage.files import read_json
+from rayflow.terminal.listener import printing_to
 from tests.pipeline.helpers import data_plan, run_data
 
 
 def test_the_first_step_only_starts_the_clock() -> None:
     now = 60.0  # a training that resumes at its 40th step, after loading for a minute
-    progress = StepProgress(Console(quiet=True), total=100, clock=lambda: now)
+    progress = StepProgress(total=100, clock=lambda: now)
     progress.update({"step": 41, "loss": 0.5})
     assert progress.status.seconds_left is None
     now = 70.0
@@ -30,9 +31,9 @@ def test_the_first_step_only_starts_the_clock() -> None:
 
 
 def test_a_line_for_steps_has_no_time_left_before_it_is_known(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rayflow.pipeline.progress.monitor.LINE_SECONDS", -1.0)
+    monkeypatch.setattr("rayflow.terminal.progress.LINE_SECONDS", 1e-9)
     console = Console(file=io.StringIO(), width=200)
-    with StepProgress(console, total=4) as progress:
+    with printing_to(console), StepProgress(total=4) as progress:
         for step in (1, 2):
             progress.update({"step": step, "loss": 0.5, "tokens_per_second": 99.6})
     first, second = console.file.getvalue().splitlines()

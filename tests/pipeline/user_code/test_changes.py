@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import io
 import json
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
-from rich.console import Console
 
 import rayflow
 from rayflow.errors import ArtifactError, RayflowError, StageError
@@ -277,23 +275,23 @@ def test_a_study_does_not_keep_the_results_of_finished_rows(
     }
     for name, part in parts.items():
         (tmp_path / f"{name}.yaml").write_text(json.dumps(part))
-    console, path = Console(file=io.StringIO()), tmp_path / "study.yaml"
+    path = tmp_path / "study.yaml"
     study = load_study(path, [])
-    StudyRun(study, console).run()
+    StudyRun(study).run()
     result = study.config.root / "rows" / "rso" / "seed-1.json"
     before, sampled = (
         read_json(result),
         read_json(study.config.root / "shared" / "02-sample" / "manifest.json"),
     )
     double(project)
-    for command in (lambda: dry_run(study, console), StudyRun(study, console).run):
+    for command in (lambda: dry_run(study), StudyRun(study).run):
         with pytest.raises(ArtifactError, match=r"has changed.*\(rows: rso\)"):
             command()
-    StudyRun(load_study(path, ["on_code_change=recompute"]), console).run()
+    StudyRun(load_study(path, ["on_code_change=recompute"])).run()
     row = rayflow.open(result.with_suffix(""))
     assert read_json(result) != before and scales(row) == {2}
     assert read_json(row.folder / "02-sample" / "manifest.json") == sampled
     project.edit("my_scale.py", "2", "3"), project.restart()
     for each in (load_study(path, ["on_code_change=ignore"]), study):
-        StudyRun(each, console).run()
+        StudyRun(each).run()
     assert scales(row) == {2}

@@ -18,7 +18,6 @@ from typing import Any
 
 import pytest
 import yaml
-from rich.console import Console
 
 from rayflow.config import load_config
 from rayflow.config.refresh import GateOptions, PromoteOptions, RefreshConfig, RetentionOptions
@@ -95,7 +94,7 @@ class Loop(Daily):
                 summary = self.config.root / "summary.json"
                 return summary.exists() and json.loads(summary.read_text())["start"] == self.config.model
 
-            def run(self, console: Console, retry_failed: bool = False) -> None:
+            def run(self, retry_failed: bool = False) -> None:
                 loop.trained.append((self.config.model, self.config.evaluate.baseline_model))
                 write_model(self.model, self.config.name, loop.base)
                 loop.meanwhile()

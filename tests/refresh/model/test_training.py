@@ -19,6 +19,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.run_dir import stored_config
 from rayflow.refresh import commands
 from rayflow.refresh.model.training import train_config
+from rayflow.terminal.listener import printing_to
 from tests.pipeline.helpers import tables
 from tests.refresh.conftest import DAYS, Nightly
 from tests.training.test_memory import LLAMA_8B
@@ -138,13 +139,13 @@ def test_a_refresh_asks_for_the_memory_of_a_training_only_where_it_trains(
     pools = ("compute.train={num_workers: 8, num_gpus: 1}", "compute.reference.num_gpus=1")
     small = (*pools, "compute.train.num_workers=2", f"compute.nodes=[{gpus % 'L4'}]")
     assert nightly.run(DAYS[0], *small) == 0
-    quiet = Console(quiet=True)
     with pytest.raises(ConfigError, match="'train' cannot fit"):
-        commands.refresh(nightly.config(*small, "refresh.train=true"), DAYS[1], quiet, dry_run=True)
+        commands.refresh(nightly.config(*small, "refresh.train=true"), DAYS[1], dry_run=True)
     pools = (*pools, "compute.runner=ray", "compute.sample.num_gpus=0", f"compute.nodes=[{gpus % 'H100'}]")
     config = nightly.config(*pools, "refresh.train=true")
     said = io.StringIO()
-    assert commands.refresh(config, DAYS[1], Console(file=said, width=150), dry_run=True) == 0
+    with printing_to(Console(file=said, width=150)):
+        assert commands.refresh(config, DAYS[1], dry_run=True) == 0
     assert re.search(r"train +8 H100 +\d+ of 79 GiB", said.getvalue())
     assert "Training with zero_stage=1" in said.getvalue()  # these short responses leave enough memory
     run = train_config(config, nightly.root, version=1)

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pyarrow as pa
 import pytest
-from rich.console import Console
 
 from rayflow.config.refresh import RetentionOptions
 from rayflow.errors import ArtifactError, BusyError, ConfigError
@@ -188,7 +187,6 @@ def test_old_versions_and_working_files_go_and_what_readers_need_stays(nightly: 
 def test_a_held_back_version_whose_data_retention_removed_cannot_be_promoted(nightly: Nightly) -> None:
     from rayflow.refresh.operations import promote_version
 
-    quiet = Console(quiet=True)
     settings = ("refresh.retention={versions: 1, days: 0, grace_hours: 0}",)
     assert nightly.run(DAYS[0], *settings) == 0
     good = nightly.root.latest
@@ -199,14 +197,14 @@ def test_a_held_back_version_whose_data_retention_removed_cannot_be_promoted(nig
     with pytest.raises(
         ArtifactError, match=f"Version {older} cannot be promoted: retention removed its data"
     ):
-        promote_version(nightly.root.root, older, quiet)
+        promote_version(nightly.root.root, older)
     assert nightly.root.latest == good and nightly.root.day(DAYS[1]) is None
     with Lease(nightly.root.lease, 60).held("2026-11-04"), pytest.raises(BusyError, match="2026-11-04"):
-        promote_version(nightly.root.root, newer, quiet)
-    promote_version(nightly.root.root, newer, quiet)
+        promote_version(nightly.root.root, newer)
+    promote_version(nightly.root.root, newer)
     assert nightly.root.latest == newer and nightly.root.day(DAYS[2]) == newer and len(nightly.rows()) == 20
     with pytest.raises(ConfigError, match="cannot be promoted any more"):
-        promote_version(nightly.root.root, good, quiet)
+        promote_version(nightly.root.root, good)
 
 
 def test_a_version_with_a_missing_file_cannot_be_promoted(nightly: Nightly) -> None:
@@ -217,7 +215,7 @@ def test_a_version_with_a_missing_file_cannot_be_promoted(nightly: Nightly) -> N
     (record,) = nightly.root.records()
     next(nightly.root.table.rglob("*.parquet")).unlink()
     with pytest.raises(ArtifactError, match="retention removed its data"):
-        promote_version(nightly.root.root, record.version, Console(quiet=True))
+        promote_version(nightly.root.root, record.version)
     assert nightly.root.latest is None
 
 

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 
 import pytest
 import ray.data
-from rich.console import Console
 
 from rayflow.config import PoolOptions
 from rayflow.errors import StageError
@@ -53,7 +52,7 @@ def test_a_shard_may_take_longer_than_the_stall_limit(
         settings, sample=sample, compute={"shard_size": NUM_PROMPTS, "stall_minutes": 0.15}
     )
     plan = data_plan(config)
-    Pipeline(plan, ray_runner(config), Console(quiet=True)).run(only=("prompts", "sample"))
+    Pipeline(plan, ray_runner(config)).run(only=("prompts", "sample"))
     assert plan.artifacts["sample"].shards.marker(0).seconds > 2 * 60 * config.compute.stall_minutes
 
 
