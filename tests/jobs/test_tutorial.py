@@ -92,27 +92,6 @@ def test_the_variants_pass_a_dry_run(line: str) -> None:
     assert "-train " in dry_run(*arguments, "--set", nodes_of(Path(arguments[0]).stem))
 
 
-def fixed_percent(output: str) -> int:
-    return int(re.search(r"which is (\d+)% of its GPU hours", output)[1])
-
-
-def test_the_advised_size_of_a_round_keeps_its_fixed_part_at_a_tenth() -> None:
-    job = "jobs/configs/gpu/8b-node.yaml", "--set", nodes_of("8b-node")
-    assert fixed_percent(shown("8b-node").search(PAGE.read_text())[0]) <= 10
-    small = dry_run(*job, "--set=rounds.prompts_per_round=512")
-    (advice,) = re.findall(r"With (rounds.prompts_per_round=\d+), that is at most 10%", small)
-    assert fixed_percent(small) > 30 and 5 < fixed_percent(dry_run(*job, f"--set={advice}")) <= 10
-
-
-def test_separate_pools_are_advised_to_share_their_gpus() -> None:
-    job = "jobs/configs/gpu/8b-node.yaml", "--set", nodes_of("8b-node").replace("node,", "node, count: 2,")
-    output = dry_run(*job)
-    assert "The engines keep running" in output and "give compute.train all 16 GPUs" in output
-    pools = {"train": 16, "sample": 12, "score": 4}
-    output = dry_run(*job, *(f"--set=compute.{pool}.num_workers={size}" for pool, size in pools.items()))
-    assert "The engines share their GPUs" in output and "wait for each other" not in output
-
-
 def test_the_trial_writes_a_checkpoint() -> None:
     (line,) = [line for line in RUNS if "name=trial" in line]
     output = dry_run(*shlex.split(line), "--set", nodes_of("8b-node"))
@@ -161,22 +140,15 @@ def render(folder: Path, *arguments: str, config: Path = ROOT / NODE) -> str:
 
 
 @pytest.mark.long
-def test_a_search_holds_the_gpu_hours_that_the_manual_gives(tmp_path: Path) -> None:
+def test_a_search_on_dedicated_nodes_is_planned_without_a_warning(tmp_path: Path) -> None:
     render(tmp_path, *DEDICATED)
-    rendered, page = f"--set=@{tmp_path}/compute.yaml", (ROOT / "cluster/gpus.md").read_text()
-    for row, settings, executor in (
-        ("as rendered", [], "Ray Data and Ray Train"),
-        (
-            "`evaluate_on_trainers: false`",
-            ["--set=compute.evaluate_on_trainers=false"],
-            "Ray Data and Ray Train",
-        ),
-        ("`resident_workers: true`", ["--set=compute.resident_workers=true"], "resident Ray actors"),
+    for settings, executor in (
+        ([], "Ray Data and Ray Train"),
+        (["--set=compute.evaluate_on_trainers=false"], "Ray Data and Ray Train"),
+        (["--set=compute.resident_workers=true"], "resident Ray actors"),
     ):
-        output = dry_run(NODE, rendered, *settings)
+        output = dry_run(NODE, f"--set=@{tmp_path}/compute.yaml", *settings)
         assert f"Executor: {executor}." in output and "Set " not in output
-        work, held = re.search(r"GPU hours: (\d+) in total.* held for (\d+)", output).groups()
-        assert f"with {work} GPU hours of work" in page and f"| {row} | {held} |" in page
 
 
 @pytest.mark.long

@@ -23,13 +23,8 @@ from rayflow.pipeline.checks.cluster_gpus import (
     gpu_for,
     known_nodes,
 )
-from rayflow.pipeline.checks.held_gpus import IN_SEARCH
 from rayflow.pipeline.checks.main_memory import check_main_memory, tight_main_memory
-from rayflow.pipeline.checks.pool_advice import (
-    engine_warnings,
-    idle_workers,
-    speed_advice,
-)
+from rayflow.pipeline.checks.pool_advice import engine_warnings, idle_workers
 from rayflow.pipeline.checks.row_counts import (
     episode_tokens,
     num_accepted,
@@ -41,7 +36,7 @@ from rayflow.pipeline.checks.row_counts import (
     stage_prompt_tokens,
     stage_rows,
 )
-from rayflow.pipeline.checks.throughput import READING, Sampler
+from rayflow.pipeline.checks.throughput import Sampler, reading_seconds
 from rayflow.pipeline.checks.training_plan import (
     assumed_sizes,
     describe_training,
@@ -74,6 +69,8 @@ from rayflow.training.options import TrainOptions
 from rayflow.training.pass_sizes import PassSizes
 from rayflow.training.search import planned_models
 
+_IN_SEARCH = "search: "
+"""Before the name of a stage that measures a search's models."""
 _BYTES_PER_TOKEN = 6
 """On disk, of a sampled token: its id and its text, compressed."""
 _BESIDE_WEIGHTS = 2 * GIB
@@ -160,12 +157,12 @@ def _of_measuring(plan: Plan, search: SearchStage) -> Iterator[Need]:
         sum(planned_models(search.options, search_steps(plan))),
     )
     for step in steps:
-        stream = IN_SEARCH + step[0].name if plan.config.compute.runner == "ray" else ""
+        stream = _IN_SEARCH + step[0].name if plan.config.compute.runner == "ray" else ""
         for stage in step:
             need = _need(inner, stage) if stage.num_gpus else None
             if need is not None:
                 hours = need.hours and models * need.hours
-                yield replace(need, stage=IN_SEARCH + stage.name, hours=hours, stream=stream, sampler=None)
+                yield replace(need, stage=_IN_SEARCH + stage.name, hours=hours, stream=stream, sampler=None)
 
 
 def _idle_workers(plan: Plan, stage: Stage) -> list[str]:
@@ -246,29 +243,12 @@ def _of_sampling(plan: Plan, stage: Stage, used: Resources, size: ModelSize) -> 
         return need
     shape = kv_cache(used.models[0]) or kv_cache(plan.config.model)
     work = (stage_prompt_tokens(plan, stage), used.max_tokens, used.num_generated)
-    return _with_speed(
-        plan, stage, need, Sampler.of(stage.engine_options, size, shape, gpu, pool.num_gpus, *work)
-    )
-
-
-def _with_speed(plan: Plan, stage: SampleStage, need: Need, sampler: Sampler) -> Need:
-    """A sampling stage's need with its hours, and with advice where they are many."""
-    pool, compute = stage.pool, plan.config.compute
-    assert pool is not None
-    rows, (shard_size, _) = stage_rows(plan, stage), shard_size_of(plan, stage)
-    workers = _busy_workers(plan, stage)
-    prompts = min(pool.in_flight * shard_size, math.ceil(rows / workers) if rows else math.inf)
-    sampler = replace(sampler, offered=prompts * sampler.num_candidates)
-    warnings = list(engine_warnings(sampler))
-    if not rows:
-        return replace(need, sampler=sampler, warnings=tuple(warnings))
+    sampler = Sampler.of(stage.engine_options, size, shape, gpu, pool.num_gpus, *work)
+    need = replace(need, sampler=sampler, warnings=tuple(engine_warnings(sampler)))
+    if not (rows := stage_rows(plan, stage)):
+        return need
     hours = rows * sampler.seconds_per_prompt * sampler.memory_gpus / 3600
-    if hours >= 1:
-        on_one_node = min((node.num_gpus for node in hosts(pool, compute.nodes)), default=need.gpus)
-        most = int(min(on_one_node, need.gpus)) if stage.engine_options.kind == "vllm" else 1
-        warnings += speed_advice(sampler, workers, rows, shard_size, most)
-    busy = math.ceil(workers * pool.num_gpus)
-    return replace(need, hours=hours, busy=busy, sampler=sampler, warnings=tuple(warnings))
+    return replace(need, hours=hours, busy=math.ceil(_busy_workers(plan, stage) * pool.num_gpus))
 
 
 def _of_reading(plan: Plan, stage: Stage, used: Resources, sizes: list[ModelSize]) -> Need:
@@ -291,7 +271,7 @@ def _of_reading(plan: Plan, stage: Stage, used: Resources, sizes: list[ModelSize
         likely=weights / spread + _BESIDE_WEIGHTS,
         room=(used.engine.gpu_memory_utilization or min(1.0, pool.num_gpus)) * gpu.memory if gpu else None,
         # Layers that are spread over several GPUs take turns on them.
-        hours=_hours(gpu, 2 * sum(size.active for size in sizes) * spread, tokens),
+        hours=_hours(gpu, sum(size.active for size in sizes) * spread, tokens),
         busy=math.ceil(_busy_workers(plan, stage) * pool.num_gpus),
         remedy=f"Give each worker more GPUs: raise {block}.num_gpus"
         + (f", or {used.alternative}" if used.alternative else ""),
@@ -340,7 +320,7 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
         steps = math.ceil(rows / options.batch_size) * options.num_epochs
         kept = min((steps - 1) // options.checkpoint_every_steps, options.keep_checkpoints + 1)
     # Forward, backward through the layers, and, of what is trained, to its weights.
-    times = (4 if options.adapter else 6) + (2 if options.gradient_checkpointing else 0)
+    passes = (2 if options.adapter else 3) + (1 if options.gradient_checkpointing else 0)
     # A search holds the winner so far, the model that it came from, and the next model with its average.
     trainings, saved = 1, saved_bytes(size, options)
     if options.searches:  # where the starting model wins, it is copied whole
@@ -354,7 +334,7 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
         likely=training_bytes(size, options, workers, sizes),
         room=gpu.memory if gpu else None,
         disk=kept * checkpoint_bytes(size, options) + saved,
-        hours=_hours(gpu, times * size.active, tokens and tokens * options.num_epochs * trainings),
+        hours=_hours(gpu, passes * size.active, tokens and tokens * options.num_epochs * trainings),
         busy=workers,
         warnings=(
             *tight_main_memory(size, options, pool, workers, nodes),
@@ -380,11 +360,11 @@ def _training_pool(plan: Plan, stage: Stage) -> PoolOptions | None:
     return pool
 
 
-def _hours(gpu: Gpu | None, operations: float, tokens: float | None) -> float | None:
-    """GPU hours for so many tokens of so many operations each; None where the GPU or the tokens are not known."""
+def _hours(gpu: Gpu | None, parameters: float, tokens: float | None) -> float | None:
+    """GPU hours to pass the tokens through so many parameters; None where the GPU or the tokens are not known."""
     if gpu is None or not gpu.teraflops or not tokens:
         return None
-    return tokens * operations / (READING * gpu.teraflops * 1e12) / 3600
+    return reading_seconds(gpu, parameters, tokens) / 3600
 
 
 def check_memory(plan: Plan, only: Collection[str] | None = None, redo: Collection[str] = ()) -> None:

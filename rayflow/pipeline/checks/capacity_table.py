@@ -13,12 +13,7 @@ from rayflow.core.formatting import count, memory
 from rayflow.pipeline.checks.capacity import (
     Need,
 )
-from rayflow.pipeline.checks.held_gpus import held_gpu_hours
-from rayflow.pipeline.checks.pool_advice import (
-    describe_sampler,
-    imbalance,
-    rounded,
-)
+from rayflow.pipeline.checks.pool_advice import describe_sampler, rounded
 from rayflow.pipeline.checks.row_counts import (
     num_accepted,
     search_steps,
@@ -38,7 +33,7 @@ from rayflow.training.search import first_rate, planned_models, rate_text
 def capacity_findings(plan: Plan, found: list[Need]) -> Iterator[Finding]:
     """What the stages take: a table where there are GPUs, and a line where the disk is too small."""
     if any(need.gpus for need in found):
-        yield from _estimates(plan, found)
+        yield from _estimates(found)
         for line in filter(None, (need.settings for need in found)):
             yield Notice(line)
     for need in found:
@@ -78,15 +73,11 @@ def describe_search(plan: Plan) -> str:
 
 
 def _warnings(found: list[Need]) -> Iterator[str]:
-    """Those of all stages, equal ones once; and of the pools of each stream together."""
+    """Those of all stages, equal ones once."""
     first = {told: need.stage for need in reversed(found) for told in need.warnings}
     yield from (
         f"{need.stage}: {told}" for need in found for told in need.warnings if first[told] == need.stage
     )
-    for step in _steps(found):
-        yield from imbalance(
-            {need.stage: (need.hours, need.busy) for need in step if need.hours and need.gpus >= 1}
-        )
 
 
 def _steps(found: list[Need]) -> list[list[Need]]:
@@ -110,7 +101,7 @@ def wall_hours_of(found: list[Need]) -> float:
     return sum(map(_clock_hours, _steps(found)))
 
 
-def _estimates(plan: Plan, found: list[Need]) -> Iterator[Finding]:
+def _estimates(found: list[Need]) -> Iterator[Finding]:
     headings = ("estimate", "GPUs", "memory per GPU", "disk", "GPU hours", "clock hours")
     rows = [(need.stage, *_cells(need)) for need in found if need.least]
     yield Table(headings, rows, numeric=headings[1:], unbroken=headings)
@@ -119,13 +110,8 @@ def _estimates(plan: Plan, found: list[Need]) -> Iterator[Finding]:
         total, clock = rounded_hours(gpu_hours_of(found)), rounded_hours(wall_hours_of(found))
         told = (
             f"GPU hours: {total} in total, {clock} of wall-clock time, estimated from the published speed of "
-            f"{' and '.join(kinds)}."
+            f"{' and '.join(kinds)}. Startup and idle time are not included."
         )
-        if plan.config.compute.nodes and plan.config.compute.runner == "ray":
-            held = held_gpu_hours(
-                plan, {need.stage: need.clock_hours or 0 for need in found}, search_steps(plan)
-            )
-            told += f" With startup and idle time, nodes are held for {rounded_hours(held)} GPU hours."
         yield Notice(told)
     samplers = [need for need in found if need.sampler]
     for need in samplers:

@@ -5,13 +5,14 @@ Every decoding step reads the weights once, and the cache of every sequence in t
     bandwidth / (weights / sequences + cache bytes of one sequence)
 
 tokens a second, and the sequences are as many as its cache holds. Large batches of short sequences are bound by
-arithmetic instead. All responses count as `max_tokens` long, and a running one as half of that.
+arithmetic instead. All responses count as `max_tokens` long, and a running one as half of that. The batch counts as
+full, and tensor parallelism as free. Once a stage runs, its progress shows the measured speed.
 """
 
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from rayflow.core.options import KindOptions, declared, setting
@@ -26,14 +27,10 @@ _BANDWIDTH = 0.8
 """Share of the published memory bandwidth."""
 _OVERHEAD = 0.05
 """Share of a GPU's memory that vLLM takes for activations, logits and CUDA graphs."""
-_PER_DOUBLING = 0.9
-"""What is left of each GPU's speed when an engine is split over twice as many."""
 _TOKENS_PER_SECOND = 30_000
 """The most that one engine puts out, however small its model."""
-_WORTH_IT = 1.3
-"""The gain for each GPU from which on tensor parallelism is advised."""
 
-SHARD_SECONDS = 120.0
+_SHARD_SECONDS = 120.0
 """Of an engine's time for one shard: what a lost worker costs is a few times that."""
 _SHARD_TOKENS = 2**20
 """The same where the engine's speed is not known."""
@@ -70,7 +67,6 @@ class Sampler:
         max_num_seqs: the engine's limit.
         width: bytes of a cached value.
         needs_state_blocks: vLLM's CUDA graphs need a block of recurrent state for each of `max_num_seqs`.
-        offered: sequences that the shards in flight give it.
     """
 
     size: ModelSize
@@ -87,7 +83,6 @@ class Sampler:
     max_num_seqs: int = 256
     width: int = 2
     needs_state_blocks: bool = False
-    offered: float = math.inf
 
     @classmethod
     def of(
@@ -138,11 +133,6 @@ class Sampler:
         return max(1, min(self.max_num_seqs, int(self.cache_bytes / held))) if held else self.max_num_seqs
 
     @property
-    def sequences(self) -> int:
-        """That it does decode at once."""
-        return int(min(self.capacity, self.offered))
-
-    @property
     def holds_one_sequence(self) -> bool:
         """Whether the cache has room for a prompt with its longest response."""
         return self._sequence_bytes(self.prompt_tokens + self.max_tokens) <= self.cache_bytes
@@ -172,24 +162,15 @@ class Sampler:
         """Tokens per second at the published bandwidth."""
         if not self.gpu.bandwidth:
             return math.inf
-        # A step reads only those experts that some sequence of the batch is routed to.
-        touched = 1 - (1 - self.size.active / self.size.parameters) ** self.sequences
-        read = self._sequence_bytes(self.prompt_tokens + self.max_tokens / 2)
-        return (
-            self.tensor_parallel * self.gpu.bandwidth * 1e9 / (touched * self.weights / self.sequences + read)
-        )
+        cache = self._sequence_bytes(self.prompt_tokens + self.max_tokens / 2)
+        return self.tensor_parallel * self.gpu.bandwidth * 1e9 / (self.weights / self.capacity + cache)
 
     @property
     def tokens_per_second(self) -> float:
         """Generated, with the time for reading the prompts."""
-        kept = _PER_DOUBLING ** math.log2(self.tensor_parallel)
         arithmetic = self.tensor_parallel * self.gpu.teraflops * 1e12 / (2 * self.size.active)
-        decoding = min(
-            _TOKENS_PER_SECOND, kept * min(DECODING * arithmetic, _BANDWIDTH * self.bandwidth_bound)
-        )
-        return self.generated / (
-            self.generated / decoding + self.prompt_tokens / (kept * READING * arithmetic)
-        )
+        decoding = min(_TOKENS_PER_SECOND, DECODING * arithmetic, _BANDWIDTH * self.bandwidth_bound)
+        return self.generated / (self.generated / decoding + self.prompt_tokens / (READING * arithmetic))
 
     @property
     def generated(self) -> int:
@@ -198,22 +179,8 @@ class Sampler:
 
     @property
     def seconds_per_prompt(self) -> float:
-        """Of the engine, when it is busy with as many as it gets."""
+        """Of the engine, when its batch is full."""
         return self.generated / self.tokens_per_second
-
-    def better_tensor_parallel(self, most: int) -> tuple[int, float] | None:
-        """The GPUs for an engine, up to `most`, that generate clearly more for each GPU, and by what factor."""
-        alone = replace(self, offered=math.inf)
-        own = alone.tokens_per_second / self.tensor_parallel
-        gains = {
-            count: replace(alone, tensor_parallel=count, memory_gpus=count).tokens_per_second / count / own
-            for count in (2, 4, 8)
-            if self.tensor_parallel < count <= most
-        }
-        best = max(gains.values(), default=0.0)
-        # The fewest GPUs that come close to the best: more of them wait longer for each other.
-        good = (each for each in gains.items() if each[1] >= max(_WORTH_IT, best / 1.15))
-        return next(good, None)
 
     def _sequence_bytes(self, tokens: float) -> float:
         if self.cache is None:
@@ -222,7 +189,7 @@ class Sampler:
         return copies * self.cache.attention_bytes(tokens, self.width) + self.cache.recurrent_bytes
 
 
-def reading_seconds(gpu: Gpu, active: int, tokens: float) -> float:
+def reading_seconds(gpu: Gpu, active: float, tokens: float) -> float:
     """Of one GPU for a forward pass of a model with so many active parameters over known tokens."""
     return tokens * 2 * active / (READING * gpu.teraflops * 1e12)
 
@@ -242,7 +209,7 @@ def shard_size_for(
     if sampler is None:
         size, capacity = min(_SHARD_PROMPTS, _SHARD_TOKENS / generated), 1024
     else:
-        size, capacity = min(_SHARD_PROMPTS, SHARD_SECONDS / sampler.seconds_per_prompt), sampler.capacity
+        size, capacity = min(_SHARD_PROMPTS, _SHARD_SECONDS / sampler.seconds_per_prompt), sampler.capacity
         size = max(size, 2 ** math.ceil(math.log2(workers / sampler.seconds_per_prompt / _SHARDS_PER_SECOND)))
     prompts_at_once = capacity / num_candidates
     size = max(size, prompts_at_once / 8)

@@ -9,14 +9,10 @@ from rayflow.config import RunConfig
 from rayflow.core.formatting import count, duration, memory
 from rayflow.pipeline.checks.capacity import Need, needs
 from rayflow.pipeline.checks.capacity_table import gpu_hours_of, rounded_hours, wall_hours_of
-from rayflow.pipeline.checks.held_gpus import held_gpu_hours
-from rayflow.pipeline.checks.row_counts import search_steps, stage_rows
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.rounds.configs import without_evaluation, without_repeated_checks
-from rayflow.pipeline.rounds.fixed_cost import fixed_cost_lines, round_cost
 from rayflow.pipeline.rounds.history import History
-from rayflow.pipeline.rounds.size import round_size
 from rayflow.training.memory import model_size, saved_bytes
 
 _KEPT_MODELS = 4
@@ -69,19 +65,9 @@ def whole_job_lines(config: RunConfig, history: History, plans: Sequence[Plan]) 
     seconds = [each.seconds for each in history.results.values() if not each.untrained]
     if hours := sum(map(gpu_hours_of, [*rounds, verdict])):
         wall = sum(map(wall_hours_of, [*rounds, verdict]))
-        line = f"{whole}: {rounded_hours(hours)} GPU hours, and {rounded_hours(wall)} of wall-clock time."
-        if cost := round_cost(plans[-1], typical):
-            size = round_size(config) or stage_rows(plans[-1], plans[-1].stages["prompts"])
-            lines += fixed_cost_lines(cost, size)
-            # Round 1 and the verdict start workers of their own.
-            held = cost.gpus * (wall + ((len(rounds) + 2) * cost.fixed_seconds) / 3600)
-            line += f" With startup and idle time, its GPUs are held for {rounded_hours(held)} GPU hours."
-        elif config.compute.nodes and config.compute.runner == "ray":
-            by_stage = {need.stage: need.clock_hours or 0 for need in typical}
-            held = held_gpu_hours(plans[-1], by_stage, search_steps(plans[-1])) * len(rounds)
-            held += hours - gpu_hours_of(typical) * len(rounds)
-            line += f" With startup and idle time, nodes are held for {rounded_hours(held)} GPU hours."
-        lines.append(line)
+        lines.append(
+            f"{whole}: {rounded_hours(hours)} GPU hours, and {rounded_hours(wall)} of wall-clock time."
+        )
     elif seconds:
         lines.append(f"{whole}: about {duration(len(rounds) * seconds[-1])}, at the speed of round {done}.")
     else:

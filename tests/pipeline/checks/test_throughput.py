@@ -71,7 +71,7 @@ def sampler(of: tuple, gpu: str, prompt: int = 500, response: int = 1000, **engi
 def test_the_cache_and_the_bandwidth_bound_the_rate(
     made: Sampler, cache_gib: float, sequences: int, bound: int
 ) -> None:
-    found = (made.cache_bytes / GIB, made.sequences, made.bandwidth_bound)
+    found = (made.cache_bytes / GIB, made.capacity, made.bandwidth_bound)
     assert found == pytest.approx((cache_gib, sequences, bound), rel=0.05)
     assert 0.7 * bound < made.tokens_per_second < made.bandwidth_bound
 
@@ -79,20 +79,18 @@ def test_the_cache_and_the_bandwidth_bound_the_rate(
 def test_long_prompts_and_the_engines_settings_count() -> None:
     usual = sampler(QWEN3_8B, "H100")
     assert sampler(QWEN3_8B, "H100", prompt=8000).tokens_per_second < usual.tokens_per_second / 5
-    assert sampler(QWEN3_8B, "H100", max_num_seqs=16).sequences == 16
-    assert sampler(QWEN3_8B, "H100", kv_cache_gib=5.2).sequences == pytest.approx(usual.sequences / 10, abs=1)
-    assert sampler(QWEN3_32B, "H100", extra={"kv_cache_dtype": "fp8"}).sequences == pytest.approx(98, abs=2)
+    assert sampler(QWEN3_8B, "H100", max_num_seqs=16).capacity == 16
+    assert sampler(QWEN3_8B, "H100", kv_cache_gib=5.2).capacity == pytest.approx(usual.capacity / 10, abs=1)
+    assert sampler(QWEN3_32B, "H100", extra={"kv_cache_dtype": "fp8"}).capacity == pytest.approx(98, abs=2)
     assert (
-        sampler(QWEN3_4B, "H100", 10, 10).sequences,
-        sampler(QWEN3_4B, "A100-80GB", 10, 10).sequences,
+        sampler(QWEN3_4B, "H100", 10, 10).capacity,
+        sampler(QWEN3_4B, "A100-80GB", 10, 10).capacity,
     ) == (1024, 256)
 
 
 def test_tensor_parallelism_pays_where_the_weights_crowd_out_the_cache() -> None:
-    gpus, gain = sampler(QWEN3_32B, "H100").better_tensor_parallel(8)
-    assert gpus == 2 and gain == pytest.approx(2, abs=0.25)
-    assert sampler(QWEN3_8B, "H100").better_tensor_parallel(8) is None
-    assert sampler(QWEN3_32B, "H100").better_tensor_parallel(1) is None
+    one, two = (sampler(QWEN3_32B, "H100", tensor_parallel_size=gpus) for gpus in (1, 2))
+    assert two.tokens_per_second / 2 > 2 * one.tokens_per_second
 
 
 def test_a_hybrid_model_needs_a_block_of_state_for_each_sequence() -> None:
@@ -181,15 +179,12 @@ def planned(config: RunConfig) -> tuple[dict[str, capacity.Need], str]:
 def test_shared_gpus_are_divided_by_the_hours_of_sampling_and_scoring(job: Job) -> None:
     needs, said = planned(job.on(QWEN3_8B, 50_000, 1000, gpus=8, gpu_type="H100", gpus_scoring=1))
     assert (needs["sample"].hours, needs["score"].hours) == pytest.approx((60, 40), rel=0.1)
-    assert "score keeps sample waiting: it takes 42 hours on 1 of their 8 GPUs. With 3 of them" in said
     config = job.on(QWEN3_8B, 50_000, 1000, gpus=8, gpu_type="H100")
     assert (config.compute.sample.num_workers, config.compute.score.num_workers) == (5, 3)
     needs, said = planned(config)
     assert (needs["sample"].clock_hours, needs["score"].clock_hours) == pytest.approx((12, 14), rel=0.05)
     assert "clock hours" in said and "of wall-clock time" in said and "…" not in said
-    assert (
-        "sequences at once on each engine" in said and "waiting" not in said and "would be faster" not in said
-    )
+    assert "sequences at once on each engine" in said
 
 
 @pytest.mark.parametrize("gpus", [4, 8, 32])
@@ -205,9 +200,7 @@ def test_long_responses_on_a_small_gpu_are_planned_with_their_hours(job: Job) ->
     config = job.on(QWEN3_4B, 2000, 4096, prompt=200, gpus=1, gpu_type="L4")
     needs, said = planned(config)
     assert 650 < needs["sample"].clock_hours < 900 and "8 sequences at once" in said
-    assert config.compute.shard_size == 1 and "One shard takes" not in said
-    _, said = planned(job.on(QWEN3_4B, 2000, 4096, prompt=200, gpus=1, gpu_type="L4", shard_size=64))
-    assert "One shard takes about 2" in said and "compute.shard_size=1 " in said
+    assert config.compute.shard_size == 1
 
 
 def test_the_engine_gets_what_a_small_reward_leaves_of_one_gpu(job: Job) -> None:
@@ -216,12 +209,8 @@ def test_the_engine_gets_what_a_small_reward_leaves_of_one_gpu(job: Job) -> None
     placement.place(build_run_plan(config))
 
 
-def test_the_plan_advises_what_would_be_faster_or_would_start(job: Job) -> None:
+def test_the_plan_advises_what_would_start(job: Job) -> None:
     split = {"gpus_sampling": 24, "gpus_reward": 8, "gpus_train": 32, "gpu_type": "H100"}
-    _, said = planned(job.on(QWEN3_32B, 50_000, 1000, **split))
-    assert "tensor_parallel_size=2 with compute.sample.num_gpus=2 and num_workers=12" in said
-    _, said = planned(job.on(QWEN3_8B, 50_000, 1000, shard_size=1, in_flight=1, **split))
-    assert "gets 64 sequences at once" in said and "compute.sample.in_flight=14" in said
     _, said = planned(job.on(QWEN35_27B, 50_000, 1000, max_num_seqs=1024, **split))
     assert "vLLM will probably fail to start" in said
     config = job.on(QWEN35_27B, 50_000, 1000, **split)
