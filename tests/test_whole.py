@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from rayflow import job
 from rayflow.config import RunConfig
+from rayflow.core.events import Event, listening
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.progress.events import OptimizerStep, StageFinished
+from rayflow.pipeline.runners.local import LocalRunner
 from tests.pipeline.helpers import tables
 
 REWARD = {"kind": "rule", "function": "tests.pipeline.conftest:cheerful"}
@@ -69,6 +73,24 @@ def test_the_local_runner_goes_from_prompts_to_a_model_and_a_report(
     before = (folder / "07-train" / "manifest.json").read_text()
     finished_run(plan.config)
     assert (folder / "07-train" / "manifest.json").read_text() == before
+
+
+@pytest.mark.long
+def test_steps_that_a_runner_reports_from_a_thread_reach_the_listeners(
+    tmp_path: Path, prompt_file: Path, tiny_model: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    train = LocalRunner.train
+
+    def train_like_ray(runner, work, pool, max_restarts, on_step):  # noqa: ANN001, ANN202
+        with ThreadPoolExecutor(1) as thread:
+            return train(runner, work, pool, max_restarts, lambda step: thread.submit(on_step, step).result())
+
+    monkeypatch.setattr(LocalRunner, "train", train_like_ray)
+    events: list[Event] = []
+    with listening(events.append):
+        plan = finished_run(RunConfig.model_validate(small_settings(tmp_path, prompt_file, tiny_model)))
+    assert [each.metrics["step"] for each in events if isinstance(each, OptimizerStep)] == [1, 2, 3]
+    assert {each.manifest.name for each in events if isinstance(each, StageFinished)} == set(plan.stages)
 
 
 @pytest.mark.long

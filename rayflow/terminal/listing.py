@@ -12,7 +12,7 @@ from rayflow.pipeline.progress.events import StageFinished
 from rayflow.pipeline.stages.role import Role
 from rayflow.storage.artifact import NUM_OTHER_SPLIT, Manifest
 
-_LABEL_WIDTH = 20
+_LABEL_WIDTH = 38
 
 
 class StageListing:
