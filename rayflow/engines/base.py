@@ -68,6 +68,11 @@ class SamplingOptions(Options):
             raise ValueError("structured_outputs decides where a response ends: remove min_tokens and stop")
         return self
 
+    @property
+    def longest_response(self) -> int:
+        """The highest `max_tokens` of a candidate."""
+        return self.max_tokens
+
     def with_stop(self, stop: Sequence[str]) -> SamplingOptions:
         """These options with further stop strings."""
         return self.model_copy(update={"stop": (*self.stop, *stop)}) if stop else self

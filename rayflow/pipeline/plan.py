@@ -174,7 +174,7 @@ class Plan:
     @property
     def is_untrained(self) -> bool:
         """Whether the run's model is a copy of the one that it began with, because no search found a better one."""
-        if not (isinstance(self.config, RunConfig) and self.config.train.searches and "train" in self.stages):
+        if not ("train" in self.stages and self.stages["train"].may_keep_start):
             return False
         return all(
             each.committed and not each.manifest().extra["num_steps"] for each in self.of_all_rounds("train")

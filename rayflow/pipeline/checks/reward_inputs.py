@@ -43,10 +43,7 @@ def reward_input_findings(plan: Plan, redo: Collection[str] = ()) -> Iterator[Fi
     """
     if not isinstance(plan.config, RunConfig | EvaluateConfig):
         return  # `train-reward` scores with a model that does not exist yet
-    pending, sample = plan.left(None, redo), plan.config.sample
-    max_tokens = (
-        plan.config.sample.longest_response if isinstance(plan.config, RunConfig) else sample.max_tokens
-    )
+    pending, max_tokens = plan.left(None, redo), plan.config.sample.longest_response
     rewards = {repr(stage.reward_options): stage.reward_options for stage in plan.stages.values()}
     for options in filter(None, rewards.values()):
         reward = build("reward", options)

@@ -85,8 +85,7 @@ def response_tokens(plan: Plan, stage: Stage, responses: int | None) -> float | 
     own = next(
         (used.max_tokens for used in samplers if used and used.max_tokens), None
     )  # a benchmark's differs
-    longest = config.sample.longest_response if isinstance(config, RunConfig) else config.sample.max_tokens
-    return rows * responses * (own or longest)
+    return rows * responses * (own or config.sample.longest_response)
 
 
 def num_drawn(plan: Plan, stage: Stage) -> int | None:

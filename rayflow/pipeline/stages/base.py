@@ -56,6 +56,7 @@ class Stage(ABC):
         amends: the stage whose rows its own take the place of.
         reward_options: the reward that it applies.
         actor: whether a worker holds something worth keeping (a model); tasks otherwise.
+        may_keep_start: whether it chooses among trained models, and may keep the starting model instead.
     """
 
     name: str
@@ -68,6 +69,7 @@ class Stage(ABC):
     amends: ClassVar[str | None] = None
     reward_options: ClassVar[KindOptions | None] = None
     actor: ClassVar[bool] = True
+    may_keep_start: ClassVar[bool] = False
 
     @abstractmethod
     def identity(self) -> dict[str, Any]:

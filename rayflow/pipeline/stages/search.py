@@ -74,6 +74,8 @@ class SearchStage(TrainStage):
     set_aside: str | None
     start_is_baseline: bool
 
+    may_keep_start = True
+
     def __post_init__(self) -> None:
         super().__post_init__()
         stages = [stage for step in self.inner_steps for stage in step]
