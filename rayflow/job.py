@@ -38,7 +38,6 @@ from rayflow.pipeline.plan import Plan, committed_stage, stages_of_parts
 from rayflow.pipeline.plans.reward import stages_with_new_data
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_any, open_plan
-from rayflow.pipeline.progress.retry_console import RETRY_CONSOLE
 from rayflow.pipeline.residency import MakeRunner, held_gpus, runners
 from rayflow.pipeline.result import (
     result_run,
@@ -256,7 +255,7 @@ def _describe_dry_run(
     emit_all(reward_input_findings(plan, redo))
     check_this_machine(plan, only, redo)
     emit_all(plan_findings(plan, redo, only))
-    say_retry(plan, rows_to_retry(plan, retry_failed, only, redo), retry_failed, RETRY_CONSOLE)
+    say_retry(plan, rows_to_retry(plan, retry_failed, only, redo), retry_failed)
     emit_all(capacity_findings(plan, needs(plan, only, redo)))
 
 

@@ -234,7 +234,7 @@ def test_logic_emits_events_and_does_not_print() -> None:
         for path in logic
         if any(name.startswith("rich.") and not name.startswith("rich.markup") for name in imports_of(path))
     }
-    assert with_console <= {"pipeline/retry/stages.py", "pipeline/user_code/changes.py"}
+    assert with_console == set()
     with_print = [path for path in logic if calls_print(path)]
     assert [path for path in with_print if not path.startswith(IN_WORKERS)] == []
 

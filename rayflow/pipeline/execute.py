@@ -28,7 +28,6 @@ from rayflow.pipeline.guests import guests_of
 from rayflow.pipeline.plan import Plan, check_before, stored_stages
 from rayflow.pipeline.progress.events import StageFinished
 from rayflow.pipeline.progress.monitor import ProgressMonitor, stopwatch
-from rayflow.pipeline.progress.retry_console import RETRY_CONSOLE
 from rayflow.pipeline.progress.stage import StageCount, stream_counts
 from rayflow.pipeline.retry.failures import RowIds, count_of, failed_rows
 from rayflow.pipeline.retry.stages import Retry, rows_to_retry, say_retry
@@ -125,10 +124,10 @@ class Pipeline:
             self._is_started, self._with_failures, self._account = False, [], None
             self._listed.clear()
             try:
-                retry = Retry(plan, lambda worker, rows: self._run_rows(worker, rows, only), RETRY_CONSOLE)
+                retry = Retry(plan, lambda worker, rows: self._run_rows(worker, rows, only))
                 retry.merge_leftovers()
                 failed = rows_to_retry(plan, retry_failed, only, shared)
-                say_retry(plan, failed, retry_failed, RETRY_CONSOLE)
+                say_retry(plan, failed, retry_failed)
                 retry.run(failed, only)
                 self._run_steps(plan.stages if only is None else only, code)
             finally:

@@ -1,4 +1,4 @@
-"""How long idle nodes are kept. The manifests set it, and the estimate of GPU hours counts it."""
+"""How long idle nodes are kept. The manifests set it."""
 
 IDLE_SECONDS = 300
 """After which the autoscaler releases a node without workers. Trainers must outlast the gaps between their steps."""

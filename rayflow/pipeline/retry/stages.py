@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 
-from rich.console import Console
-
+from rayflow.core.events import inform, warn
 from rayflow.core.formatting import count
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.retry.failures import RowIds, count_of, failed_rows, stopped_stages, union
@@ -53,11 +52,11 @@ def rows_to_retry(
     }
 
 
-def say_retry(plan: Plan, failed: dict[str, RowIds], retry_failed: bool, console: Console) -> None:
-    """Print which rows will be tried again, and what follows if any is recovered."""
+def say_retry(plan: Plan, failed: dict[str, RowIds], retry_failed: bool) -> None:
+    """Emit which rows will be tried again, and what follows if any is recovered."""
     if not failed:
         if retry_failed:
-            console.print("There are no failed rows to retry.")
+            inform("There are no failed rows to retry.")
         return
     stages = ", ".join(f"{count_of(rows):,} of {name}" for name, rows in failed.items())
     later = set(failed)
@@ -67,7 +66,7 @@ def say_retry(plan: Plan, failed: dict[str, RowIds], retry_failed: bool, console
         isinstance(plan.stages[name], TrainStage) and plan.artifacts[name].identity for name in later
     )
     restart = " If a recovered row reaches training, training restarts from scratch." if has_trained else ""
-    console.print(f"Failed rows to retry: {stages}.{restart}", soft_wrap=True, highlight=False)
+    inform(f"Failed rows to retry: {stages}.{restart}")
 
 
 class Retry:
@@ -76,13 +75,11 @@ class Retry:
     Args:
         plan: the job's.
         compute: how rows are computed.
-        console: for the person who waits.
     """
 
-    def __init__(self, plan: Plan, compute: Compute, console: Console) -> None:
+    def __init__(self, plan: Plan, compute: Compute) -> None:
         self._plan = plan
         self._compute = compute
-        self._console = console
 
     def merge_leftovers(self) -> None:
         """Keep the rows that a killed command has computed."""
@@ -111,7 +108,7 @@ class Retry:
             elif rows := outdated_rows(plan.artifacts[stage.name]):
                 self._update_whole(stage, rows)
         if later := [stage.name for stage in self._begun() if outdated_rows(plan.artifacts[stage.name])]:
-            self._say(f"The next command that runs {', '.join(later)} merges the recovered rows.")
+            warn(f"The next command that runs {', '.join(later)} merges the recovered rows.")
         else:
             (root / UNFINISHED).unlink(missing_ok=True)
 
@@ -150,7 +147,7 @@ class Retry:
             told.append(f"{recovered:,} of {count(count_of(failed), 'failed row')} recovered")
         if added := count_of(rows) - count_of(failed):
             told.append(f"{count(added, 'more row')} computed")
-        self._console.print(f"↻ {stage.name:<20} {', '.join(told)}", highlight=False)
+        inform(f"↻ {stage.name:<20} {', '.join(told)}")
 
     def _update_whole(self, stage: Stage, rows: RowIds) -> None:
         plan, artifact = self._plan, self._plan.artifacts[stage.name]
@@ -165,16 +162,14 @@ class Retry:
             return
         paid = [name for name in later if _samples_or_judges_before_training(plan.stages[name])]
         if isinstance(stage, RangeStage | BetaStage) and paid and self._covers_all_tasks(stage):
-            self._say(
+            warn(
                 f"{stage.name} keeps the value measured without the recovered rows: a new value would repeat "
                 f"{', '.join(paid)} for all rows. --force-stage {stage.name} measures it again."
             )
             set_outdated_rows(artifact, {})
             return
         if any(isinstance(plan.stages[name], TrainStage) for name in later):
-            self._say(
-                f"Training starts again, with the recovered rows. To be recomputed: {', '.join(later)}."
-            )
+            warn(f"Training starts again, with the recovered rows. To be recomputed: {', '.join(later)}.")
         for name in reversed(later):  # if killed in between, nothing is left that was made of what is gone
             plan.artifacts[name].set_aside()
 
@@ -197,9 +192,6 @@ class Retry:
             for names in joins
             for index, ids in rows.items()
         )
-
-    def _say(self, text: str) -> None:
-        self._console.print(f"[yellow]{text}[/]", soft_wrap=True, highlight=False)
 
 
 def _in_all(artifacts: Sequence[Artifact], index: int, ids: set[str]) -> set[str]:

@@ -10,9 +10,6 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from rich.console import Console
-
-from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.retry.failures import stopped_stages
@@ -80,11 +77,6 @@ class CodeCheck:
     code: dict[str, UserCode]
     redo: list[str]
     message: str = ""
-
-    def say(self, console: Console) -> None:
-        """Print the message."""
-        if self.message:
-            console.print(f"[yellow]{verbatim(self.message)}[/]", soft_wrap=True, highlight=False)
 
     def store(self, plan: Plan) -> None:
         """Make today's digests those of the plan's stages. The run is open, and `redo` has been set aside."""
