@@ -46,7 +46,7 @@ from rayflow.rewards.classifier.input_encoder import InputEncoder
 from rayflow.sources.columns.canonical import ABOUT, FOR_REWARDS, REPEATED, UNREAD
 from rayflow.sources.files.locate import doubts, read_rows, task_name
 from rayflow.sources.read import datasets_of, has_ratings, is_named_log, read
-from rayflow.sources.survey import Survey, survey
+from rayflow.sources.survey import PAIR_LINE, Survey, survey
 from rayflow.storage.artifact import Artifact
 
 MAX_REFUSED = 10_000
@@ -528,9 +528,10 @@ def _check_learned(config: RunConfig, method: Method) -> None:
     rows = (row for row in read(config.prompts.train, method.given) if isinstance(row, Example))
     if not any(row.pairs if paired else row.responses for row in rows):
         missing, keys = ("pair", "'chosen' and 'rejected'") if paired else ("response", "'responses'")
+        naming = f" If a pair has other names, set {PAIR_LINE} next to path." if paired else ""
         raise ConfigError(
             f"source: direct with loss '{loss.kind}' trains on the dataset's {missing}s, and no row of {path} "
-            f"has a {missing}. Give prompts.train.path rows with {keys}, or set source: sampled."
+            f"has a {missing}. Give prompts.train.path rows with {keys}, or set source: sampled.{naming}"
         )
 
 
