@@ -64,8 +64,8 @@ def settings(tmp_path, tiny_model):
 def test_the_target_follows_the_rounds_and_the_stored_job_computes_nothing_again(settings):
     run = rayflow.run(settings, {"rounds.patience": 1}, quiet=True)
     results = [each["result"] for each in run.summary["rounds"]]
-    assert [each["target_kl"] for each in results] == [0.01, 0.04, 0.01]
-    assert [round(each["sampled"]["rewards"][""]) for each in results] == [0, 1, 1]
+    assert [each["target_kl"] for each in results] == [0.01, 0.04, 0.01, 0.01]
+    assert [round(each["sampled"]["rewards"][""]) for each in results] == [0, 1, 1, 1]
     for number, result in enumerate(results, start=1):
         last = read_metrics(next(run.folder.glob(f"round-{number}/*-train/metrics.jsonl")))[-1]
         assert 0.5 < last[TASK_KL] / last[TARGET_KL] < 2
