@@ -41,7 +41,9 @@ def private(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """A home of its own, and no token but a test's."""
     monkeypatch.setenv("HOME", str(tmp_path))
     for name in ("RAY_AUTH_MODE", "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH", "RAY_API_SERVER_ADDRESS"):
-        monkeypatch.delenv(name, raising=False)
+        # Only a variable that was set is restored. `submit` sets the mode, which would break a later test's Ray.
+        monkeypatch.setenv(name, "")
+        monkeypatch.delenv(name)
 
 
 @pytest.fixture(autouse=True)
