@@ -34,6 +34,9 @@ from rayflow.sources.columns.winners import Verdicts, is_good, is_number, named,
 
 _AS_THEY_ARE = ("finish_reasons", "finish_reason_chosen", "finish_reason_rejected", "pairs")
 
+_BESIDE_A_GOOD_ONE = ("bad", "negative", "lose", "loser", "y_l")
+"""Names of worse answers that alone may say something else, such as that the only answer is bad."""
+
 
 def put_answers(columns: Columns, verdicts: Verdicts) -> RowError | None:
     """Put the answers that were compared into `chosen` and `rejected`, or into `responses`.
@@ -54,7 +57,7 @@ def put_answers(columns: Columns, verdicts: Verdicts) -> RowError | None:
     chosen, rejected = (columns.name_of(role, _is_answer) for role in ("chosen", "rejected"))
     if beside and chosen is not None and names_one(columns.given[chosen], list(beside)):
         rejected = None  # a winner and a loser by their names
-    if rejected is not None and (chosen or not beside):
+    if rejected is not None and (chosen or not (beside or standard(rejected) in _BESIDE_A_GOOD_ONE)):
         _put_pair(columns)
         return None
     try:

@@ -14,7 +14,13 @@ from functools import lru_cache
 from typing import Any
 
 _WHAT = ("response", "answer", "completion", "output", "candidate", "generation", "summary", "messages")
-"""What the answers are called in names such as better_response."""
+"""What the answers are called in names such as chosen_response."""
+
+
+def _with_what(*words: str) -> tuple[str, ...]:
+    """Names such as chosen_response and response_chosen."""
+    return tuple(name for word in words for what in _WHAT for name in (f"{word}_{what}", f"{what}_{word}"))
+
 
 KNOWN: dict[str, tuple[str, ...]] = {
     # What is asked. `prompt` as text is taken as it stands; a `question` is what a user says to an assistant.
@@ -38,9 +44,30 @@ KNOWN: dict[str, tuple[str, ...]] = {
         *("generation", "assistant", "targets", "target_text", "output_text", "ideal", "best_answer"),
         *("answer_key", "answerkey", "answers"),
     ),
-    # The names of TRL, axolotl, ms-swift, OpenAI and Stack Exchange. `columns` names any other pair.
-    "chosen": ("chosen", "chosen_response", "chosen_messages", "preferred_output", "response_j"),
-    "rejected": ("rejected", "rejected_response", "rejected_messages", "non_preferred_output", "response_k"),
+    "chosen": (
+        *("chosen", "preferred", "accepted", "good", "win", "winner", "positive", "y_w", "response_j"),
+        *("chosen_conversations", "conversations_chosen", "chosen_conversation", "conversation_chosen"),
+        *_with_what("chosen", "preferred", "accepted", "better", "best", "good", "winning", "positive", "w"),
+    ),
+    "rejected": (
+        *(
+            "rejected",
+            "dispreferred",
+            "non_preferred",
+            "bad",
+            "lose",
+            "loser",
+            "negative",
+            "y_l",
+            "response_k",
+        ),
+        *("rejected_conversations", "conversations_rejected", "rejected_conversation"),
+        "conversation_rejected",
+        *_with_what(
+            "rejected", "non_preferred", "dispreferred", "worse", "worst", "bad", "losing", "negative"
+        ),
+        *_with_what("l"),
+    ),
     "responses": (*("responses", "generations", "completions", "answers", "candidates", "outputs"),),
     # What is said of the answers.
     "scores": ("scores", "ratings", "rewards", "rating"),

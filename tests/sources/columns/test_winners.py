@@ -161,20 +161,20 @@ def test_choices_of_a_question_are_no_rival_answers(tmp_path: Path, row: dict) -
 
 USER = {"role": "user", "content": ASKED}
 NAMED_PAIRS = {
-    "other names": ({"question": ASKED, "good": RIPE, "bad": BLUE}, "good", "bad"),
+    "other names": ({"question": ASKED, "polite": RIPE, "rude": BLUE}, "polite", "rude"),
     "a list": ({"question": ASKED, "texts": [RIPE, BLUE]}, "texts.0", "texts.1"),
     "beside a gold answer": (
-        {"question": ASKED, "answer": "Gold.", "a": RIPE, "bad": BLUE},
+        {"question": ASKED, "answer": "Gold.", "a": RIPE, "rude": BLUE},
         "a",
-        "bad",
+        "rude",
     ),
     "conversations": (
         {
-            "chosen_conversations": [USER, {"role": "assistant", "content": RIPE}],
-            "rejected_conversations": [USER, {"role": "assistant", "content": BLUE}],
+            "polite_chat": [USER, {"role": "assistant", "content": RIPE}],
+            "rude_chat": [USER, {"role": "assistant", "content": BLUE}],
         },
-        "chosen_conversations",
-        "rejected_conversations",
+        "polite_chat",
+        "rude_chat",
     ),
 }
 
@@ -214,6 +214,13 @@ def test_an_error_proposes_a_columns_line_that_reads_the_file(tmp_path: Path) ->
 PAIRS = {
     "LLaMA-Factory's earlier form": {"instruction": ASKED, "input": "", "output": [RIPE, BLUE]},
     "completion": {"question": ASKED, "completion": RIPE, "rejected": BLUE},
+    "torchtune": {
+        "chosen_conversations": [USER, {"role": "assistant", "content": RIPE}],
+        "rejected_conversations": [USER, {"role": "assistant", "content": BLUE}],
+    },
+    "accepted": {"question": ASKED, "accepted": RIPE, "rejected": BLUE},
+    "good and bad": {"question": ASKED, "good": RIPE, "bad": BLUE},
+    "w and l": {"question": ASKED, "response_w": RIPE, "response_l": BLUE},
     "objects": {
         "question": ASKED,
         "chosen": {"text": RIPE, "score": 4},
