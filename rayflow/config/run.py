@@ -508,6 +508,11 @@ class JobConfig(Options):
         """The run's folder."""
         return as_place(self.runs_dir).expanduser().absolute() / self.name
 
+    @property
+    def sampling(self) -> SamplingOptions | None:
+        """The block `sample`; None in a job that generates no responses."""
+        return getattr(self, "sample", None)
+
     def to_yaml(self) -> str:
         """The resolved configuration, every default written out."""
         return settings_yaml(self.model_dump(mode="json", context=STORED))

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from rayflow.config.generate import GenerateConfig
-from rayflow.engines.base import SamplingOptions
+from rayflow.engines.base import SamplingOptions, engine_needs
 from rayflow.models.resolve import resolve_model
-from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.plan import JobChecks, Plan
 from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.role import Role
@@ -52,4 +52,9 @@ def build_generation_plan(config: GenerateConfig) -> Plan:
                 tokenizer_model=config.model,
             )
         )
-    return Plan(config, ((prompts,), tuple(stream)))
+    checks = JobChecks(
+        rewards=() if config.reward is None else (config.reward,),
+        max_model_len=engine_needs(config.sample.engine).max_model_len,
+        returns_all_rows=True,
+    )
+    return Plan(config, ((prompts,), tuple(stream)), checks=checks)

@@ -23,6 +23,7 @@ class Method:
     """The parts of one configuration, built once for everybody who plans. Workers build their own in `setup`.
 
     Attributes:
+        config: the settings of the policy's training and of its data.
         selection, pairing: the rules; None where the data's own responses are learned from.
         loss: of the training.
         reward: None for a run without one.
@@ -49,6 +50,7 @@ class Method:
     """
 
     def __init__(self, config: RunConfig) -> None:
+        self.config = config
         self.selection = _built("selection", config.select)
         self.pairing = _built("pairing", config.pair)
         self.loss: Loss = build("loss", config.train.loss)

@@ -18,16 +18,17 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
-from rayflow.config import RunConfig
+from rayflow.config import PromptSource, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.config.generate import GenerateConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.core.options import KindOptions
-from rayflow.errors import ArtifactError, ConfigError, RayflowError
+from rayflow.errors import ConfigError, RayflowError
 from rayflow.models.resolve import model_digest
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, Step
 from rayflow.pipeline.stages.role import Role
+from rayflow.sources.survey import Survey
 from rayflow.storage.artifact import Amended, Artifact, as_written, fingerprint
 from rayflow.storage.paths import Place
 
@@ -41,6 +42,35 @@ PARTS = {
 """The last stages of each part, in order. The last part also ends with every other measurement."""
 
 
+@dataclass(frozen=True, kw_only=True)
+class JobChecks:
+    """What a workflow adds to the checks that every plan gets. A check of one stage alone belongs in `Stage.check`.
+
+    Attributes:
+        rewards: those that the preflight sets up and tries on the prompts.
+        max_model_len: the engine's limit for a prompt and its response, which the datasets are checked against.
+        returns_all_rows: the job drops no row, and copies the columns that it does not read.
+    """
+
+    rewards: tuple[KindOptions, ...] = ()
+    max_model_len: int | None = None
+    returns_all_rows: bool = False
+
+    def check(self, plan: Plan, pending: Collection[str]) -> None:
+        """Refuse settings, models and data that do not go together. This command computes the `pending` stages."""
+
+    def check_stored(self, plan: Plan, name: str) -> None:
+        """Refuse a stored stage of another configuration, where the workflow has better advice than the pipeline."""
+
+    def data_warnings(self, plan: Plan, stage: Stage, survey: Survey) -> Iterable[str]:
+        """Warnings about the first rows that a stage will read. Raises if the job cannot use them."""
+        return ()
+
+    def reward_warnings(self, plan: Plan, source: PromptSource, survey: Survey) -> Iterable[str]:
+        """The same about a dataset and the rewards together, after `check` has passed."""
+        return ()
+
+
 @dataclass(frozen=True)
 class Plan:
     """The stages of one run.
@@ -49,7 +79,8 @@ class Plan:
         config: what was asked for, of a policy, of a reward model or of an evaluation.
         steps: in order; a tuple of shard stages runs as one stream, so that a later stage starts while
             earlier shards are still in the one before it.
-        method: of a run, what the steps follow from; None for the other jobs.
+        method: how a policy is trained, which the steps follow from; None if the plan trains no policy.
+        checks: the workflow's own.
         folders: where stages are stored, if not by their number in the job's directory.
         pinned: the identities of stored stages that stay in use although their dataset or reward has changed.
     """
@@ -57,6 +88,7 @@ class Plan:
     config: RunConfig | RewardConfig | EvaluateConfig | GenerateConfig
     steps: tuple[tuple[Stage, ...], ...]
     method: Method | None = None
+    checks: JobChecks = JobChecks()
     folders: Mapping[str, Place] = field(default_factory=dict)
     pinned: Mapping[str, dict[str, Any]] = field(default_factory=dict)
 
@@ -146,9 +178,7 @@ class Plan:
         Raises:
             ArtifactError: names what differs, and what to set.
         """
-        stored = self.artifacts[name].identity
-        if name == "prompts" and stored is not None and isinstance(self.config, RunConfig):
-            _check_benchmarks(self.config, stored, self.identities[name])
+        self.checks.check_stored(self, name)
         self.artifacts[name].check(self.identities[name])
 
     def worker(self, stage: ShardStage) -> ShardWorker:
@@ -238,36 +268,6 @@ class Plan:
             if name in chosen:
                 chosen.update(self.inputs(stage))
         return [name for name in self.stages if name in chosen]
-
-
-def _check_benchmarks(config: RunConfig, stored: dict[str, Any], wanted: dict[str, Any]) -> None:
-    """Refuse, with its own advice, a change of benchmarks that would change the stored training prompts."""
-    before, now = (dict(identity["config"]) for identity in (stored, wanted))
-    excluded, to_exclude = before.pop("without", []), now.pop("without", [])
-    if before != now or excluded == to_exclude:
-        return
-    own = len(config.prompts.train.without)
-    names = sorted(each.name for each in config.evaluate.benchmarks if each.decontaminate)
-    again = "To train again: --force-stage prompts, or --set name=NEW."
-    if len(to_exclude) > max(own, len(excluded)):
-        remaining, added = excluded[own:], []
-        for name, source in zip(names, to_exclude[own:], strict=False):
-            if source in remaining:
-                remaining.remove(source)
-            else:
-                added.append(name)
-        raise ArtifactError(
-            f"The training prompts of {config.root} are stored, and the questions of {', '.join(added)} were "
-            "not removed from them. To keep the training and compute only the benchmark, set decontaminate: "
-            f"false, as in {{name: {added[0]}, decontaminate: false}}: the report then counts the training rows "
-            f"that hold its questions. {again}"
-        )
-    if len(excluded) > len(to_exclude):
-        raise ArtifactError(
-            f"The training prompts of {config.root} were stored without the questions of a benchmark that is no longer "
-            f"excluded. To keep the training, list it again under evaluate.benchmarks, with decontaminate: true, or "
-            f"under prompts.train.without, as in the run's config.yaml. {again}"
-        )
 
 
 def committed_stage(root: Place, name: str) -> Artifact | None:

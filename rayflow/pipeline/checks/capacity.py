@@ -13,7 +13,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from rayflow.config import ComputeOptions, PoolOptions, RunConfig
+from rayflow.config import ComputeOptions, PoolOptions
 from rayflow.core.formatting import memory
 from rayflow.errors import ConfigError
 from rayflow.models.device_map import bytes_over
@@ -302,8 +302,8 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
     gpu, workers = gpu_for(config.compute, pool), _num_workers(config.compute, pool)
     rows, accepted = stage_rows(plan, stage), num_accepted(plan)
     sizes, beside, options = PassSizes(shared=size.shares_prompts), 0.0, given
-    if isinstance(config, RunConfig) and accepted:
-        lengths = max(1, round(stage_prompt_tokens(plan, stage))), config.sample.longest_response, accepted
+    if config.sampling and accepted:
+        lengths = max(1, round(stage_prompt_tokens(plan, stage))), config.sampling.longest_response, accepted
         sizes = assumed_sizes(size, given, workers, *lengths)
     tokens = read_tokens(plan, stage, accepted)
     if pool.num_gpus and (groups := episode_tokens(plan, stage)):
@@ -311,9 +311,9 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
         sizes = assumed_sizes(size, given, workers, prompt, max(longest), len(longest))
         tokens = rows and rows * (prompt + sum(map(sum, groups)) / len(groups))
     if pool.num_gpus:
-        if isinstance(config, RunConfig):
+        if plan.method is not None:
             on_a_node = min([workers, *(node.num_gpus for node in hosts(pool, config.compute.nodes))])
-            beside = validation_bytes(config, size, on_a_node)
+            beside = validation_bytes(plan.method.config, size, on_a_node)
         options = expected_options(size, given, workers, gpu, sizes, beside)
     kept = 0
     if options.checkpoint_every_steps and rows:

@@ -7,7 +7,6 @@ import math
 import shutil
 from collections.abc import Iterator
 
-from rayflow.config import RunConfig
 from rayflow.core.events import Finding, Notice, Table
 from rayflow.core.formatting import count, memory
 from rayflow.pipeline.checks.capacity import (
@@ -48,9 +47,10 @@ def capacity_findings(plan: Plan, found: list[Need]) -> Iterator[Finding]:
 
 def describe_search(plan: Plan) -> str:
     """The dry run's line on what a search adds to one training; "" without one."""
-    config, train = plan.config, plan.stages.get("train")
-    if train is None or not isinstance(config, RunConfig) or not config.train.searches:
+    method, train = plan.method, plan.stages.get("train")
+    if train is None or method is None or not method.config.train.searches:
         return ""
+    config = method.config
     options, rows, size = config.train, stage_rows(plan, train), model_size(config.model)
     steps = search_steps(plan)
     is_auto = options.learning_rate == "auto"

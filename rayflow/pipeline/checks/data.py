@@ -13,12 +13,10 @@ import numpy as np
 
 from rayflow.config import PromptSource, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
-from rayflow.config.generate import GenerateConfig
 from rayflow.core.events import Finding, Notice, Table
 from rayflow.core.formatting import count
 from rayflow.core.options import build
 from rayflow.core.rows import SOURCE_COLUMN, Example, Failure, GivenPrompt, Prompt
-from rayflow.engines.base import engine_needs
 from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError, RewardError
 from rayflow.models.chat.episode import episodes_of
 from rayflow.models.chat.multi_turn import SeveralTurns, as_read
@@ -30,9 +28,6 @@ from rayflow.models.chat.template import (
     response_token_ids,
 )
 from rayflow.models.resolve import chat_template, context_length, load_tokenizer, resolve_model
-from rayflow.pipeline.checks.lengths import short_responses
-from rayflow.pipeline.checks.long_prompts import long_prompts
-from rayflow.pipeline.checks.ratings import check_ratings_are_read
 from rayflow.pipeline.checks.tokenization import tokenization_notes
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
@@ -158,10 +153,9 @@ def look_at(plan: Plan) -> list[Looked]:
         seen = surveyed(stage)
         rewards = _reward_stages(plan, stage)
         looked = Looked(stage.source, seen, resolve_model(plan.config.model), plan.config.chat)
-        # A generation drops no row, and copies the columns that it does not read.
-        looked = replace(looked, returns_all_rows=isinstance(plan.config, GenerateConfig))
-        if isinstance(plan.config, RunConfig | GenerateConfig):
-            looked = replace(looked, max_model_len=engine_needs(plan.config.sample.engine).max_model_len)
+        looked = replace(
+            looked, returns_all_rows=plan.checks.returns_all_rows, max_model_len=plan.checks.max_model_len
+        )
         if isinstance(encode := plan.stages.get("encode"), RankerEncodeStage):
             looked = replace(looked, ranker=encode)
         if stage.source.mix or seen.unread or seen.taken_as(FOR_REWARDS):
@@ -179,11 +173,7 @@ def look_at(plan: Plan) -> list[Looked]:
             example = next((seen.examples[reason] for reason in (*seen.refused, *seen.dropped)), "")
             where = "" if seen.is_whole else f" in its first {seen.num_rows:,} rows"
             raise no_prompts(stage.source, seen.num_rows, example, where)
-        if name == "prompts" and isinstance(plan.config, RunConfig):
-            check_ratings_are_read(plan, seen)
-            looked = replace(looked, doubts=tuple(short_responses(plan.config, seen.first)))
-        elif isinstance(stage, PromptStage):
-            looked = replace(looked, doubts=tuple(long_prompts(plan, stage)))
+        looked = replace(looked, doubts=tuple(plan.checks.data_warnings(plan, stage, seen)))
         looked.check()
         found.append(looked)
     return found

@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 from itertools import islice
 
-from rayflow.config import RunConfig
 from rayflow.core.formatting import count
 from rayflow.core.rows import Prompt
 from rayflow.engines.base import engine_needs, is_endpoint
@@ -30,7 +29,7 @@ def long_prompts(plan: Plan, stage: PromptStage) -> list[str]:
     config = plan.config
     samplers = (each for each in plan.stages.values() if isinstance(each, SampleStage))
     sampler = next((each for each in samplers if stage.name in each.inputs), None)
-    if sampler is None or not isinstance(config, RunConfig) or is_endpoint(sampler.engine_options):
+    if sampler is None or is_endpoint(sampler.engine_options):
         return []
     model, max_tokens = resolve_model(config.model), sampler.sampling.max_tokens
     limit = engine_needs(sampler.engine_options).max_model_len

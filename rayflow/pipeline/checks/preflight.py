@@ -2,7 +2,8 @@
 
 They look at the data (does it bring what the method learns from?), the models (a chat template for chats,
 room for a response, the same tokens), the method (do selection, pairing and loss go together?), the machines,
-and at settings that were given and change nothing. What concerns one stage alone is in its `check`.
+and at settings that were given and change nothing. What concerns one stage alone is in its `check`, and
+what concerns one kind of job is in the plan's `checks`.
 """
 
 from __future__ import annotations
@@ -10,25 +11,19 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import replace
 
-from rayflow.config import RunConfig
-from rayflow.config.evaluate import EvaluateConfig
-from rayflow.config.generate import GenerateConfig
 from rayflow.core.options import build
 from rayflow.models.resolve import (
     check_model_folder,
     resolve_model,
 )
 from rayflow.pipeline.checks.capacity import check_memory
-from rayflow.pipeline.checks.data import Looked, check_compared, check_data, look_at
+from rayflow.pipeline.checks.data import Looked, look_at
 from rayflow.pipeline.checks.devices import check_devices
-from rayflow.pipeline.checks.gold import gold_warnings
-from rayflow.pipeline.checks.models import check_template, check_tokens
+from rayflow.pipeline.checks.models import check_template
 from rayflow.pipeline.checks.rewards import check_rewards
-from rayflow.pipeline.checks.settings import check_compares, check_method
 from rayflow.pipeline.checks.sources import check_sources
 from rayflow.pipeline.checks.tool_calls import check_tool_calls
 from rayflow.pipeline.checks.weights import check_weights
-from rayflow.pipeline.method import Method
 from rayflow.pipeline.placement import place
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import CheckContext
@@ -52,9 +47,7 @@ def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[
     Raises:
         DataError, ModelError, ConfigError: with what to mend.
     """
-    # A job of rounds has checked its datasets before it stored them.
-    is_copied = any(isinstance(stage, PromptStage) and stage.snapshot for stage in plan.stages.values())
-    for source in () if is_copied else plan.config.sources:
+    for source in () if reads_snapshots(plan) else plan.config.sources:
         source_digest(source)
     looked = look_at(plan)
     for each in looked:
@@ -65,18 +58,10 @@ def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[
     pending = {stage.name for stage in plan.left(only, redo)}
     for name, stage in plan.stages.items():
         stage.check(CheckContext(plan.config, plan.stages, plan.artifacts[name].committed, name in pending))
-    if isinstance(plan.config, RunConfig):
-        _check_run(plan.config, plan.method)
-        if not is_copied:
-            check_data(plan.config, plan.method)
-        check_sources(plan, looked)
-        looked = [_with_gold_warnings(plan, each) for each in looked]
-        looked = check_rewards(plan, plan.config.rewards, looked, redo)
-    elif isinstance(plan.config, EvaluateConfig):
-        _check_evaluation(plan)
-        looked = check_rewards(plan, plan.config.rewards.values(), looked, redo)
-    elif isinstance(plan.config, GenerateConfig) and plan.config.reward is not None:
-        looked = check_rewards(plan, [plan.config.reward], looked, redo)
+    plan.checks.check(plan, pending)
+    check_sources(plan, looked)
+    looked = [_with_reward_warnings(plan, each) for each in looked]
+    looked = check_rewards(plan, plan.checks.rewards, looked, redo)
     check_devices(plan, plan.left(only, redo))
     place(plan)
     check_memory(plan, only, redo)
@@ -84,45 +69,11 @@ def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[
     return looked
 
 
-def _with_gold_warnings(plan: Plan, looked: Looked) -> Looked:
-    assert isinstance(plan.config, RunConfig)
-    if looked.source != getattr(plan.stages.get("prompts"), "source", None):
-        return looked
-    return replace(looked, doubts=(*looked.doubts, *gold_warnings(plan.config, looked.survey)))
+def reads_snapshots(plan: Plan) -> bool:
+    """Whether the plan reads stored copies of its datasets, which were checked before they were stored."""
+    return any(isinstance(stage, PromptStage) and stage.snapshot for stage in plan.stages.values())
 
 
-def _check_evaluation(plan: Plan) -> None:
-    """The models of every stage, and the rewards; a template is read when the plan's identities are made."""
-    for model in {model for stage in plan.stages.values() for model in stage.models}:
-        check_model_folder(resolve_model(model))
-    assert isinstance(plan.config, EvaluateConfig)
-    check_compared(plan.config)
-    for name, options in plan.config.rewards.items():
-        check_compares(build("reward", options), f"rewards.{name}")
-    if plan.config.side_by_side is not None:
-        judge = build("judge", plan.config.side_by_side.judge)
-        if not judge.models:
-            judge.setup()  # a server's token must be there
-            judge.close()
-
-
-def _check_run(config: RunConfig, method: Method) -> None:
-    """What else a run names: other models, the reward, and a method whose parts go together."""
-    others = (
-        config.sample.model,
-        config.sample.weaker_model,
-        *(source.model for source in config.sample.sources),
-        config.reference.model,
-        config.evaluate.baseline_model,
-        config.evaluate.original_model,
-        config.evaluate.drift.model if config.evaluate.drift else None,
-    )
-    for model in set(filter(None, others)):
-        check_model_folder(resolve_model(model))
-    check_tokens(config)
-    is_compared = config.prompts.evaluation or config.train.choose or config.evaluate.validation
-    if config.reward is not None and is_compared:
-        check_compares(build("reward", config.reward), "reward")
-    for name, options in config.evaluate.rewards.items():
-        check_compares(build("reward", options), f"evaluate.rewards.{name}")
-    check_method(config, method)
+def _with_reward_warnings(plan: Plan, looked: Looked) -> Looked:
+    warnings = plan.checks.reward_warnings(plan, looked.source, looked.survey)
+    return replace(looked, doubts=(*looked.doubts, *warnings))

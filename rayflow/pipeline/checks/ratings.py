@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from rayflow.config import RunConfig
 from rayflow.errors import ConfigError
 from rayflow.pipeline.held_out_reading import is_of_table
-from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.method import Method
 from rayflow.sources.logs.ratings import reward_column
 from rayflow.sources.read import has_unread_ratings
 from rayflow.sources.survey import Survey
 
 
-def check_ratings_are_read(plan: Plan, seen: Survey) -> None:
+def check_ratings_are_read(method: Method, seen: Survey) -> None:
     """Only the user knows which rating is good.
 
     Raises:
         ConfigError: the run would imitate responses whose ratings differ.
     """
-    config, method = plan.config, plan.method
-    assert isinstance(config, RunConfig) and method is not None
+    config = method.config
     column = reward_column({name: None for name, uses in seen.columns.items() if not uses["target"]})
     if column is None or config.source == "given" or set(seen.columns[column]) == {"label"}:
         return

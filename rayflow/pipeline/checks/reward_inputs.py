@@ -8,8 +8,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from rayflow.config import RunConfig
-from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.events import Finding, Notice
 from rayflow.core.formatting import count
 from rayflow.core.options import build
@@ -41,9 +39,9 @@ def reward_input_findings(plan: Plan, redo: Collection[str] = ()) -> Iterator[Fi
     Raises:
         ConfigError, ModelError: a setting does not fit the model, or its tokenizer cannot be loaded.
     """
-    if not isinstance(plan.config, RunConfig | EvaluateConfig):
+    if plan.config.sampling is None:
         return  # `train-reward` scores with a model that does not exist yet
-    pending, max_tokens = plan.left(None, redo), plan.config.sample.longest_response
+    pending, max_tokens = plan.left(None, redo), plan.config.sampling.longest_response
     rewards = {repr(stage.reward_options): stage.reward_options for stage in plan.stages.values()}
     for options in filter(None, rewards.values()):
         reward = build("reward", options)

@@ -10,19 +10,16 @@ from pathlib import Path
 
 import pyarrow.parquet as pq
 
-from rayflow.config import PromptSource, RunConfig
-from rayflow.config.reward import RewardConfig
+from rayflow.config import PromptSource
 from rayflow.core.rows import Prompt
 from rayflow.errors import ArtifactError, DataError
 from rayflow.models.chat.episode import episodes_of
-from rayflow.pairing.base import pairing_needs
 from rayflow.pipeline.checks.data import surveyed
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage, read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.search import SearchStage
 from rayflow.pipeline.stages.set_aside import SetAsideStage, num_set_aside
-from rayflow.selection.base import selection_needs
 from rayflow.sources.files.locate import data_files
 from rayflow.sources.survey import Survey
 
@@ -77,15 +74,14 @@ def prompt_tokens(prompts: Sequence[Prompt]) -> float:
 
 def response_tokens(plan: Plan, stage: Stage, responses: int | None) -> float | None:
     """Of so many responses to each prompt, as long as they may be."""
-    config = plan.config
-    rows = stage_rows(plan, stage)
-    if rows is None or responses is None or isinstance(config, RewardConfig):
+    rows, sampling = stage_rows(plan, stage), plan.config.sampling
+    if rows is None or responses is None or sampling is None:
         return None
     samplers = (each.resources() for each in (stage, *map(plan.stages.__getitem__, stage.inputs)))
     own = next(
         (used.max_tokens for used in samplers if used and used.max_tokens), None
     )  # a benchmark's differs
-    return rows * responses * (own or config.sample.longest_response)
+    return rows * responses * (own or sampling.longest_response)
 
 
 def num_drawn(plan: Plan, stage: Stage) -> int | None:
@@ -96,12 +92,12 @@ def num_drawn(plan: Plan, stage: Stage) -> int | None:
 
 def num_accepted(plan: Plan) -> int | None:
     """How many responses to a prompt are learned from, at the most."""
-    config = plan.config
-    if not isinstance(config, RunConfig) or config.source != "sampled":
+    method = plan.method
+    if method is None or method.config.source != "sampled":
         return None
-    accepted = selection_needs(config.select).num_accepted or config.sample.num_drawn
-    pairs = pairing_needs(config.pair).pairs_wanted
-    return min(accepted, 2 * pairs) if pairs and plan.method and not plan.method.needs.unpaired else accepted
+    accepted = method.selection_needs.num_accepted or method.config.sample.num_drawn
+    pairs = method.pairing_needs.pairs_wanted
+    return min(accepted, 2 * pairs) if pairs and not method.needs.unpaired else accepted
 
 
 def _source(plan: Plan, stage: Stage) -> Stage:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from rayflow.config import RunConfig
 from rayflow.engines.base import engine_needs
 from rayflow.errors import ConfigError, DataError, ModelError
 from rayflow.models.chat.template import prompt_token_ids
@@ -25,13 +24,12 @@ def check_sources(plan: Plan, looked: Sequence[Looked]) -> None:
     Raises:
         ConfigError, ModelError: with the source, and what to set.
     """
-    assert isinstance(plan.config, RunConfig)
-    prompts = plan.stages["prompts"]
-    assert isinstance(prompts, PromptStage)
-    found = next((each.survey for each in looked if each.source == prompts.source), None)
     for stage in plan.stages.values():
-        if found is not None and isinstance(stage, SampleStage) and stage.origin is not None:
-            _check(stage, found, plan.config.max_failed_fraction * found.num_usable)
+        if isinstance(stage, SampleStage) and stage.origin is not None:
+            prompts = plan.stages["prompts"]
+            assert isinstance(prompts, PromptStage)
+            if found := next((each.survey for each in looked if each.source == prompts.source), None):
+                _check(stage, found, plan.config.max_failed_fraction * found.num_usable)
 
 
 def _check(stage: SampleStage, found: Survey, may_fail: float) -> None:

@@ -8,8 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from rayflow.config import JobConfig, RunConfig
-from rayflow.config.reward import RewardConfig
+from rayflow.config import JobConfig
 from rayflow.core.events import Finding, Notice, Table
 from rayflow.core.formatting import NONE, duration
 from rayflow.core.options import build
@@ -53,7 +52,7 @@ def planned_calls(
     plan: Plan, only: Collection[str] | None = None, redo: Collection[str] = ()
 ) -> list[StageCalls]:
     """The requests of the stages that are left, without their committed shards."""
-    if isinstance(plan.config, RewardConfig):  # its only reward is the model that it has yet to train
+    if plan.config.sampling is None:  # such a job scores only with the model that it has yet to train
         return []
     found: list[StageCalls] = []
     with_rubrics: set[str] = set()
@@ -161,7 +160,7 @@ def planned_call_findings(
     yield from call_findings(found)
     if not all(each.is_counted for each in found):
         yield Notice(f"* For each {_UNKNOWN_PROMPTS:,} prompts: the source is too large to count here.")
-    if isinstance(config, RunConfig) and config.train.choose and any(endpoints_in(config.rewards[0])):
+    if plan.method and plan.method.config.train.choose and any(endpoints_in(plan.checks.rewards[0])):
         yield Notice(
             "train.choose adds the reward's requests for the validation prompts at each checkpoint or candidate.",
         )

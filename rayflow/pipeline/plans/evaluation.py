@@ -21,6 +21,7 @@ from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import steps_of
+from rayflow.pipeline.plans.checks import EvaluationChecks
 from rayflow.pipeline.plans.comparison import comparison_stages, scored_side, target_stage
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.result import keeps_start, result_run, starting_model
@@ -64,7 +65,8 @@ def build_evaluation_plan(config: EvaluateConfig) -> Plan:
     if config.benchmarks:
         models = model_of(config.baseline, config), model_of(config.policy, config)
         steps += steps_of(config, config.benchmarks, models, config.interval, _training_data(config.policy))
-    return Plan(config, tuple(steps))
+    checks = EvaluationChecks(config=config, rewards=tuple(config.rewards.values()))
+    return Plan(config, tuple(steps), checks=checks)
 
 
 def _training_data(policy: SideOptions) -> TrainingData | None:

@@ -20,6 +20,7 @@ from rayflow.pipeline.checks.accepted import stored_accepted_warning
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import benchmark_steps, training_source
+from rayflow.pipeline.plans.checks import RunChecks
 from rayflow.pipeline.plans.drift import STAY_STAGES, drift_start, policy_steps, start_steps
 from rayflow.pipeline.plans.held_out import (
     candidate_steps,
@@ -78,7 +79,9 @@ def build_run_plan(config: RunConfig) -> Plan:
     if is_compared or config.measures_drift:
         trained = Plan(config, tuple(steps)).artifacts["train"].folder / "model"
         steps += on_trainer_nodes(config.compute, _after_training(config, trained))
-    return Plan(config, tuple(steps), method)
+    max_model_len = engine_needs(config.sample.engine).max_model_len
+    checks = RunChecks(method=method, rewards=config.rewards, max_model_len=max_model_len)
+    return Plan(config, tuple(steps), method, checks)
 
 
 def _after_training(config: RunConfig, trained: Place) -> list[Step]:

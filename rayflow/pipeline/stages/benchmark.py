@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from rayflow.config import EvaluationOptions, RunConfig
+from rayflow.config import EvaluationOptions
 from rayflow.config.benchmarks import BenchmarkOptions
 from rayflow.config.evaluate import IntervalOptions
 from rayflow.core.events import inform
@@ -35,7 +35,6 @@ from rayflow.errors import ConfigError, DataError, RewardError
 from rayflow.evaluation.benchmarks import Comparison, Outcome, compare
 from rayflow.models.chat.tool_use import TOOL_USE_COLUMN
 from rayflow.models.resolve import resolve_model
-from rayflow.models.vllm.lora import why_not_served
 from rayflow.pipeline.checks.models import check_context, checked_reward
 from rayflow.pipeline.stages.base import CheckContext, StageContext, WholeStage, read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
@@ -223,10 +222,10 @@ class BenchmarkStage(WholeStage):
         }
 
     def check(self, context: CheckContext) -> None:
-        """Refuse a length limit that leaves no room for a question, and an adapter that vLLM cannot serve."""
+        """Refuse a length limit that leaves no room for a question."""
         if not context.pending:
             return
-        name, limit, config = self.options.name, self.options.max_tokens, context.config
+        name, limit = self.options.name, self.options.max_tokens
         for sampler in (context.stages[self.baseline[1]], context.stages[self.policy[1]]):
             assert isinstance(sampler, SampleStage)
             longest = engine_needs(sampler.engine_options).max_model_len
@@ -244,13 +243,6 @@ class BenchmarkStage(WholeStage):
                         f"Benchmark '{name}' has max_tokens {limit}, which leaves no tokens for the question in "
                         f"the context of {model}. Lower it: {{name: {name}, max_tokens: ...}}."
                     ) from None
-        if isinstance(config, RunConfig) and config.policy_engine.kind == "vllm":
-            adapter = config.train.adapter
-            if adapter is not None and (reason := why_not_served(adapter.rank, adapter.kind == "dora")):
-                raise ConfigError(
-                    f"Benchmark '{name}': vLLM cannot sample with an adapter of {reason}. Set "
-                    f"{config.policy_engine_key}: transformers, or change train.adapter."
-                )
 
     def run(self, context: StageContext) -> dict[str, Any]:
         """The `BenchmarkResult`, for the manifest.

@@ -15,7 +15,6 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from rayflow.config.reward import RewardConfig
 from rayflow.config.sample import ThoughtsMode
 from rayflow.core.options import KindOptions, build
 from rayflow.core.registry import resolve
@@ -185,8 +184,7 @@ class SampleStage(ShardStage):
                     f"sample.structured_outputs is not supported for '{model}', which is an encoder-decoder: "
                     "remove the setting."
                 )
-            if not isinstance(config, RewardConfig):
-                check_context(model, (config.sample if self.origin is None else self.sampling).max_tokens)
+            check_context(model, (config.sample if self.origin is None else self.sampling).max_tokens)
 
     def _check_gpu(self, runner: str) -> None:
         """vLLM's build for GPUs has no CPU backend. The local runner hides no GPU from a pool that asks for none."""
