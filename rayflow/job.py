@@ -1,14 +1,15 @@
-"""A run from start to report: the plan is made, checked and carried out, and its report is written.
+"""A job from start to report: its plan is made, checked and carried out, and its report is written.
 
-The commands call these functions with checked settings, and listen to their events. Training a reward model and
-evaluating a policy go the same way, with plans of their own (`run_other`).
+The commands call these functions with checked settings, and listen to their events. `run` trains a policy, once or in
+`rounds`. Training a reward model, evaluating and generating go the same way with plans of their own (`run_other`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
+from functools import partial
 
 from rayflow.config import JobConfig, RunConfig
 from rayflow.config.evaluate import EvaluateConfig
@@ -17,46 +18,32 @@ from rayflow.config.job_kinds import kind_of
 from rayflow.config.load import read_settings
 from rayflow.config.reward import RewardConfig
 from rayflow.core.events import Notice, emit, emit_all, inform, listening, warn
-from rayflow.endpoints.options import endpoints_in
 from rayflow.errors import ArtifactError
 from rayflow.notifications.announce import Announcement, announced
 from rayflow.notifications.event import Event, Subject
-from rayflow.pipeline.checks.capacity import needs
-from rayflow.pipeline.checks.capacity_table import capacity_findings, disk_warning
 from rayflow.pipeline.checks.cluster_gpus import ask_cluster
-from rayflow.pipeline.checks.data import data_findings, data_warnings
-from rayflow.pipeline.checks.dry_run import first_round_note, plan_findings, unchecked_findings
+from rayflow.pipeline.checks.dry_run import unchecked_findings
 from rayflow.pipeline.checks.models import cut_thoughts
-from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.checks.reward_inputs import reward_input_findings
 from rayflow.pipeline.checks.settings import loss_advice, unread_settings
-from rayflow.pipeline.checks.spend import spending_summary
+from rayflow.pipeline.command import Command, describe_dry_run, describe_start
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.held_out_reading import is_of_table, with_policy_reading, with_training_reading
-from rayflow.pipeline.placement import check_this_machine
 from rayflow.pipeline.plan import Plan, committed_stage, stages_of_parts
 from rayflow.pipeline.plans.reward import stages_with_new_data
 from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.pipeline.plans.selection import reselected
 from rayflow.pipeline.plans.stored import open_any, open_plan
-from rayflow.pipeline.residency import MakeRunner, held_gpus, runners
-from rayflow.pipeline.result import (
-    result_run,
-    source_note,
-)
-from rayflow.pipeline.retry.stages import rows_to_retry, say_retry
-from rayflow.pipeline.reuse import reselected
+from rayflow.pipeline.residency import MakeRunner, runners
+from rayflow.pipeline.result import result_run, source_note
 from rayflow.pipeline.rounds.configs import checked_rounds
-from rayflow.pipeline.rounds.estimate import validation_lines, whole_job_lines
 from rayflow.pipeline.rounds.history import read_history
-from rayflow.pipeline.rounds.job_dir import JobDir
 from rayflow.pipeline.run_dir import begun_configs, keep_defaults
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.tracking import Tracking
-from rayflow.pipeline.user_code.changes import check_code
 from rayflow.report.next_steps import next_steps
-from rayflow.report.page import PAGE, SUMMARY
+from rayflow.report.page import SUMMARY
 from rayflow.report.rounds import write_rounds_report
-from rayflow.rounds import RoundLoop
+from rayflow.rounds import run_rounds
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place
 
@@ -87,89 +74,69 @@ def run(
     Raises:
         RayflowError: see the stages.
     """
+    command = Command(force, dry_run, only, until, retry_failed)
     with announced_job(config, dry_run) as announcement:
-        announcement.describe = _run(config, force, dry_run, only, until, retry_failed, is_gated)
+        if not dry_run:
+            ask_cluster(config.compute)
+        config = _checked_settings(config)
+        if config.rounds.num == 1:
+            plan = _plan_of_run(config)
+            wanted = command.stages(plan)
+            steps = [
+                [stage for stage in step if wanted is None or stage.name in wanted] for step in plan.steps
+            ]
+            with runners(config, steps, dry_run) as runner:
+                announcement.describe = carry_out(plan, command, partial(_report, is_gated=is_gated), runner)
+        else:
+            run_rounds(config, command)
+            if not dry_run:
+                page, lead = _report_rounds(config.root, is_gated)
+                results = config.root.glob(f"round-*/{_MANIFESTS}")
+                announcement.describe = completed(page, lead, results, config.root / SUMMARY)
 
 
-def _run(
-    config: RunConfig,
-    force: Sequence[str],
-    dry_run: bool,
-    only: str | None,
-    until: str | None,
-    retry_failed: bool,
-    is_gated: bool,
+def carry_out(
+    plan: Plan,
+    command: Command,
+    write_result: Callable[[Plan], tuple[Place, str]],
+    runner: MakeRunner = make_runner,
 ) -> Description | None:
-    if not dry_run:
-        ask_cluster(config.compute)
+    """Compute a plan's stages and write its result. A dry run only describes them, and returns None.
+
+    Args:
+        write_result: returns the file that it has written, and the result in words.
+    """
+    config, only = plan.config, command.stages(plan)
+    if command.dry_run:
+        describe_dry_run(plan, command, only)
+        emit_all(unchecked_findings(plan))
+        return None
+    describe_start(config)
+    tracking = Tracking(plan)
+    with listening(tracking.listen):
+        Pipeline(plan, runner(config)).run(command.force, only, command.retry_failed)
+    page, lead = write_result(plan)
+    tracking.finish()
+    return completed(page, lead, config.root.glob(_MANIFESTS), config.root / SUMMARY)
+
+
+def _checked_settings(config: RunConfig) -> RunConfig:
+    """The settings with which a run begins or resumes, after the warnings about them."""
     advice = loss_advice(config)  # before keep_defaults, which may write every setting out
     config = keep_defaults(config)
     if not is_of_table(config):
         config = with_training_reading(config, next(map(read_settings, begun_configs(config.root)), None))
-    for told in (*unread_settings(config), *cut_thoughts(config), *advice):
-        warn(told)
-    if config.rounds.num != 1:
-        return _run_rounds(config, force, dry_run, only, until, retry_failed, is_gated)
+    for warning in (*unread_settings(config), *cut_thoughts(config), *advice):
+        warn(warning)
+    return config
+
+
+def _plan_of_run(config: RunConfig) -> Plan:
     if not (config.root / "run.json").exists() and read_history(config.root) is not None:
         raise ArtifactError(
             f"{config.root} holds a job of rounds. Set rounds.num to continue it, or give this run another name."
         )
-    plan = build_run_plan(*checked_rounds(config))
-    wanted = stages_of_parts(plan, only, until)
-    steps = [[stage for stage in step if wanted is None or stage.name in wanted] for step in plan.steps]
-    with runners(config, steps, dry_run) as runner:
-        return _run_once(plan, force, dry_run, wanted, retry_failed, runner, is_gated)
-
-
-def _run_rounds(
-    config: RunConfig,
-    force: Sequence[str],
-    dry_run: bool,
-    only: str | None,
-    until: str | None,
-    retry_failed: bool,
-    is_gated: bool,
-) -> Description | None:
-    job = JobDir(config, force)
-    first, *later = plans = job.checked_plans()
-    wanted = stages_of_parts(first, only, until)
-    first.dependents(force)  # refuses an unknown stage
-    looked = [] if dry_run else preflight(first)
-    for plan in later:
-        preflight(plan)
-    steps = [step for plan in plans for step in plan.steps]
-    with runners(config, steps, dry_run) as runner:
-        if dry_run:
-            inform(first_round_note(config.rounds.num))
-            if (
-                not job.history.is_auto and not check_code(first, force).redo
-            ):  # else the later rounds start again anyway
-                for plan in later:
-                    warn(check_code(plan).message)
-            _describe_dry_run(
-                job.plan(1, evaluated=True) if job.history.rounds else first,
-                force,
-                wanted,
-                retry_failed,
-            )
-        else:
-            _say_name(config)
-            emit_all(data_warnings(looked))
-        lines, disk = whole_job_lines(config, job.history, plans)
-        for line in (*validation_lines(config, job.history), *(lines if dry_run else ())):
-            inform(line)
-        warn(disk_warning(first, disk))
-        if dry_run:
-            emit_all(unchecked_findings(first))
-            return None
-        inform(str(config.root / PAGE), label="Progress:")
-        # The last part of the last round is the end of the whole job.
-        until = None if until == "evaluate" else until
-        RoundLoop(job, runner, held_gpus(config, steps), only, until, retry_failed).run()
-    if any(endpoints_in(config)):
-        inform(spending_summary(job.plan(len(job.history.results) or 1).config))
-    page, lead = _report_rounds(config.root, is_gated)
-    return completed(page, lead, config.root.glob(f"round-*/{_MANIFESTS}"), config.root / SUMMARY)
+    return build_run_plan(*checked_rounds(config))
 
 
 def run_other(
@@ -191,7 +158,7 @@ def run_other(
                 "The data has changed, so the reward model is trained again. Held-out prompts stay held out."
             )
             force = [*force, *renewed]
-        announcement.describe = _run_once(plan, force, dry_run, retry_failed=retry_failed)
+        announcement.describe = carry_out(plan, Command(force, dry_run, retry_failed=retry_failed), _report)
 
 
 def announced_job(config: JobConfig, dry_run: bool) -> AbstractContextManager[Announcement]:
@@ -219,48 +186,6 @@ def completed(page: Place, lead: str, results: Iterable[Place], summary: Place |
         )
 
     return describe
-
-
-def _run_once(
-    plan: Plan,
-    force: Sequence[str] = (),
-    dry_run: bool = False,
-    only: Collection[str] | None = None,
-    retry_failed: bool = False,
-    runner: MakeRunner = make_runner,
-    is_gated: bool = False,
-) -> Description | None:
-    if dry_run:
-        _describe_dry_run(plan, force, only, retry_failed)
-        emit_all(unchecked_findings(plan))
-        return None
-    _say_name(plan.config)
-    tracking = Tracking(plan)
-    with listening(tracking.listen):
-        Pipeline(plan, runner(plan.config)).run(force, only, retry_failed)
-    page, lead = _report(plan, is_gated)
-    tracking.finish()
-    return completed(page, lead, plan.config.root.glob(_MANIFESTS), plan.config.root / SUMMARY)
-
-
-def _describe_dry_run(
-    plan: Plan, force: Sequence[str], only: Collection[str] | None, retry_failed: bool
-) -> None:
-    code = check_code(plan, force, only)
-    warn(code.message)
-    redo = code.redo
-    looked = preflight(plan, only, redo)
-    emit_all(data_findings(looked))
-    emit_all(data_warnings(looked))
-    emit_all(reward_input_findings(plan, redo))
-    check_this_machine(plan, only, redo)
-    emit_all(plan_findings(plan, redo, only))
-    say_retry(plan, rows_to_retry(plan, retry_failed, only, redo), retry_failed)
-    emit_all(capacity_findings(plan, needs(plan, only, redo)))
-
-
-def _say_name(config: JobConfig) -> None:
-    inform(f" {config.root}", label=config.name)
 
 
 def write_report(folder: Place) -> None:
@@ -319,7 +244,7 @@ def reselect(folder: Place, overrides: list[str], name: str | None) -> Place:
     """
     plan = reselected(open_plan(folder), overrides, name)
     inform(source_note(folder))
-    _say_name(plan.config)
+    describe_start(plan.config)
     selecting = stages_of_parts(plan, until="select") or []
     first = tuple(step for step in plan.steps if any(stage.name in selecting for stage in step))
     Pipeline(replace(plan, steps=first), LocalRunner(plan.config.compute)).run(only=selecting)

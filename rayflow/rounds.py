@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from rayflow.config import RunConfig
-from rayflow.core.events import inform, listening
+from rayflow.core.events import emit_all, inform, listening, warn
+from rayflow.endpoints.options import endpoints_in
 from rayflow.errors import (
     BudgetError,
     BusyError,
@@ -16,13 +17,20 @@ from rayflow.errors import (
     RayflowError,
     StageError,
 )
+from rayflow.pipeline.checks.capacity_table import disk_warning
+from rayflow.pipeline.checks.data import data_warnings
+from rayflow.pipeline.checks.dry_run import first_round_note, unchecked_findings
+from rayflow.pipeline.checks.preflight import preflight
+from rayflow.pipeline.checks.spend import spending_summary
+from rayflow.pipeline.command import Command, describe_dry_run, describe_start
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan, stages_of_parts
 from rayflow.pipeline.progress.monitor import stopwatch
-from rayflow.pipeline.residency import MakeRunner
+from rayflow.pipeline.residency import MakeRunner, held_gpus, runners
 from rayflow.pipeline.result import result_note
 from rayflow.pipeline.rounds.budget import TimeBudget, verdict_factor
 from rayflow.pipeline.rounds.decisions import why_stop
+from rayflow.pipeline.rounds.estimate import validation_lines, whole_job_lines
 from rayflow.pipeline.rounds.history import SECONDS, Result, Stop
 from rayflow.pipeline.rounds.job_dir import JobDir
 from rayflow.pipeline.rounds.measuring import measure
@@ -31,9 +39,36 @@ from rayflow.pipeline.rounds.renewal import stamp_of
 from rayflow.pipeline.rounds.weights import delete_unused, finish_scaling, has_lost_model, scale_back
 from rayflow.pipeline.stages.drift import POLICY_KL
 from rayflow.pipeline.tracking import Tracking
+from rayflow.pipeline.user_code.changes import check_code
 from rayflow.report import run_report
+from rayflow.report.page import PAGE
 from rayflow.report.rounds import round_line, write_rounds_report
 from rayflow.training.search import DIVERGED
+
+
+def run_rounds(config: RunConfig, command: Command) -> None:
+    """Check all rounds, and run them. The command's `only` and `until` apply to the next unfinished round."""
+    job = JobDir(config, command.force)
+    first, *later = plans = job.checked_plans()
+    wanted = command.stages(first)
+    first.dependents(command.force)  # refuses an unknown stage
+    looked = [] if command.dry_run else preflight(first)
+    for plan in later:
+        preflight(plan)
+    steps = [step for plan in plans for step in plan.steps]
+    with runners(config, steps, command.dry_run) as runner:
+        if command.dry_run:
+            _describe_dry_run(job, plans, command, wanted)
+            return
+        describe_start(config)
+        emit_all(data_warnings(looked))
+        _describe_whole_job(job, plans, with_estimate=False)
+        inform(str(config.root / PAGE), label="Progress:")
+        # The last part of the last round is the end of the whole job.
+        until = None if command.until == "evaluate" else command.until
+        RoundLoop(job, runner, held_gpus(config, steps), command.only, until, command.retry_failed).run()
+    if any(endpoints_in(config)):
+        inform(spending_summary(job.plan(len(job.history.results) or 1).config))
 
 
 @dataclass
@@ -254,6 +289,27 @@ class RoundLoop:
         """The report brings the model's card and prompt format, so a model is usable once its round is recorded."""
         run_report.report(round_.plan)
         round_.tracking.finish()
+
+
+def _describe_dry_run(
+    job: JobDir, plans: Sequence[Plan], command: Command, wanted: Collection[str] | None
+) -> None:
+    first, *later = plans
+    inform(first_round_note(job.config.rounds.num))
+    # If the first round is redone, the later rounds start again anyway.
+    if not job.history.is_auto and not check_code(first, command.force).redo:
+        for plan in later:
+            warn(check_code(plan).message)
+    describe_dry_run(job.plan(1, evaluated=True) if job.history.rounds else first, command, wanted)
+    _describe_whole_job(job, plans, with_estimate=True)
+    emit_all(unchecked_findings(first))
+
+
+def _describe_whole_job(job: JobDir, plans: Sequence[Plan], with_estimate: bool) -> None:
+    estimate, disk = whole_job_lines(job.config, job.history, plans)
+    for line in (*validation_lines(job.config, job.history), *(estimate if with_estimate else ())):
+        inform(line)
+    warn(disk_warning(plans[0], disk))
 
 
 def _show_judgement(plan: Plan) -> None:

@@ -18,7 +18,8 @@ from rayflow.errors import ConfigError
 from rayflow.pipeline.placement import check_this_machine
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.reuse import Shelf, reselected, same_making
+from rayflow.pipeline.plans.selection import reselected
+from rayflow.pipeline.reuse import Shelf, same_making
 from rayflow.pipeline.run_dir import stored_config
 from tests.pipeline.conftest import cheerful
 from tests.pipeline.helpers import data_plan, run_data, tables

@@ -24,7 +24,7 @@ from rayflow.models.resolve import load_tokenizer
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.reuse import reselected
+from rayflow.pipeline.plans.selection import reselected
 from rayflow.pipeline.rounds.configs import checked_rounds, round_config
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.sample import SampleStage
