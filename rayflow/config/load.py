@@ -213,10 +213,29 @@ def override(config: Config, settings: dict[str, Any]) -> Config:
     Raises:
         ConfigError: as `load_config`.
     """
+    return derived(config, type(config), settings)
+
+
+def derived(
+    config: JobConfig,
+    schema: type[Config],
+    settings: dict[str, Any],
+    unset: Iterable[str] = (),
+    whole: bool = False,
+) -> Config:
+    """The same for a job that another job starts, which may be of another kind.
+
+    Args:
+        unset: dotted paths of settings that get their default, or that `schema` lacks.
+        whole: see `apply`.
+    """
     data = as_settings(config)
     held = secret_settings(data)
-    apply(data, copy.deepcopy(settings))
-    return _validate(data, type(config), f"The configuration of {config.name}", accepted=held)
+    for key in unset:
+        *parents, last = key.split(".")
+        del reduce(dict.__getitem__, parents, data)[last]
+    apply(data, copy.deepcopy(settings), whole)
+    return _validate(data, schema, f"The configuration of {config.name}", accepted=held)
 
 
 def as_settings(config: BaseModel) -> dict[str, Any]:

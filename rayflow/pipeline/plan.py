@@ -166,11 +166,16 @@ class Plan:
         found: dict[str, dict[str, Any]] = {}
         for name, stage in self.stages.items():
             found[name] = self.pinned.get(name) or {
-                **stage.identity(),
-                "models": [model_digest(model) for model in stage.models],
+                **own_identity(stage),
                 "inputs": {source: fingerprint(found[source]) for source in self.inputs(stage)},
             }
         return found
+
+    def outdated(self) -> dict[str, str]:
+        """The stored stages that another configuration made, each with what differs."""
+        stored = {name: artifact for name, artifact in self.artifacts.items() if artifact.exists}
+        changes = {name: artifact.changes(self.identities[name]) for name, artifact in stored.items()}
+        return {name: text for name, text in changes.items() if text}
 
     def check_stored(self, name: str) -> None:
         """Refuse a stored stage that another configuration made.
@@ -268,6 +273,11 @@ class Plan:
             if name in chosen:
                 chosen.update(self.inputs(stage))
         return [name for name in self.stages if name in chosen]
+
+
+def own_identity(stage: Stage) -> dict[str, Any]:
+    """The part of a stage's identity that does not depend on its rows: its settings and its models' content."""
+    return {**stage.identity(), "models": [model_digest(model) for model in stage.models]}
 
 
 def committed_stage(root: Place, name: str) -> Artifact | None:

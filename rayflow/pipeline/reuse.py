@@ -1,17 +1,29 @@
-"""Stages that another run has already made: taken over as files instead of being computed again."""
+"""Results that are taken over instead of being computed again: another run's stages as files, or stored responses."""
 
 from __future__ import annotations
 
+import time
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+from typing import Any
 
+import pyarrow as pa
+
+from rayflow.core.schema import to_table
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.retry.patch import has_unfinished_retry
-from rayflow.pipeline.run_dir import mark_run
+from rayflow.pipeline.retry.patch import (
+    begin_retry,
+    has_unfinished_retry,
+    outdated_rows,
+    prompt_ids,
+    set_outdated_rows,
+)
+from rayflow.pipeline.run_dir import mark_run, open_run
+from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.user_code.changes import CurrentCode
-from rayflow.storage.artifact import COPYING, WHOLE_BY, Artifact, fingerprint
+from rayflow.storage.artifact import COPYING, WHOLE_BY, Artifact, as_written, fingerprint
 from rayflow.storage.bucket.path import Bucket
-from rayflow.storage.paths import Place, copy, delete
+from rayflow.storage.paths import Place, copy, delete, scratch
 
 
 def share(source: Artifact, target: Artifact) -> None:
@@ -107,3 +119,49 @@ def take_over(old: Plan, plan: Plan) -> None:
         old.artifacts[stage].check(plan.identities[stage])
     for stage in taken:
         share(old.artifacts[stage], plan.artifacts[stage])
+
+
+def fill_samples(plan: Plan, rows_for: Callable[[SampleStage, set[str]], Iterable[list[Any]]]) -> int:
+    """Give a run the stored responses to its prompts; the run then samples only the other prompts.
+
+    `Shelf` needs a stage with the same prompts. This takes single rows, from wherever they are stored. A shard that
+    lacks some rows is completed like one whose rows have failed.
+
+    Args:
+        plan: of the run, whose prompts are finished.
+        rows_for: batches of the stage's rows for some of these prompt ids, each once.
+
+    Returns:
+        The number of prompts that got responses.
+    """
+    stage, prompts = plan.stages["sample"], plan.artifacts["prompts"]
+    if not isinstance(stage, SampleStage):  # given responses come with their prompts
+        return 0
+    target = as_written(plan.artifacts["sample"])
+    target.code = plan.artifacts["sample"].code
+    if target.committed:
+        return 0
+    with open_run(plan.config), scratch() as directory:
+        target.begin(plan.identities["sample"], prompts.num_shards)
+        shards = {index: prompt_ids(prompts, index) for index in target.pending_shards()}
+        wanted = {each for ids in shards.values() for each in ids}
+        # The rows arrive in another order than the shards have. A mapped file keeps them out of memory.
+        spool, places = str(directory / "samples.arrow"), dict[str, tuple[int, int]]()
+        with pa.ipc.new_file(spool, to_table([], stage.writes).schema) as sink:
+            for number, rows in enumerate(rows_for(stage, wanted)):
+                places |= {row.prompt_id: (number, place) for place, row in enumerate(rows)}
+                sink.write_batch(to_table(rows, stage.writes).to_batches()[0])
+        shards = {index: ids for index, ids in shards.items() if any(each in places for each in ids)}
+        missing = {index: set(ids) - places.keys() for index, ids in shards.items()}
+        if any(missing.values()):
+            begin_retry(plan.config.root)
+            set_outdated_rows(target, outdated_rows(target) | missing)
+        with pa.memory_map(spool) as source:
+            batches = pa.ipc.open_file(source)
+            for index, ids in shards.items():
+                found = (places[each] for each in ids if each in places)
+                parts = [batches.get_batch(number).slice(place, 1) for number, place in found]
+                target.shards.write(index, pa.Table.from_batches(parts).combine_chunks())
+        if not target.pending_shards():  # else its engine would be started for nothing
+            target.commit(time.time(), 0.0)
+    return len(places)

@@ -15,6 +15,7 @@ from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.data import data_warnings
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.reuse import fill_samples
 from rayflow.refresh.checks import check_source, warnings_of
 from rayflow.refresh.corrections import has_changed
 from rayflow.refresh.days import config_of_day, days_to_read, listed
@@ -46,10 +47,9 @@ from rayflow.refresh.table.recipe import (
     policy_identity,
     recipe_of,
     settings_of,
-    whole_plan,
 )
 from rayflow.refresh.table.rescore import rescored_changes
-from rayflow.refresh.table.stored_samples import fill_samples, stored_rows, with_policies
+from rayflow.refresh.table.stored_samples import stored_rows, with_policies
 from rayflow.report.job import FailureCount, failures_of
 from rayflow.sources.base import OTHER_SPLIT, UNANSWERED
 from rayflow.sources.read import DROPPED
@@ -176,7 +176,7 @@ class Refresh:
 
     def settings(self) -> dict[str, dict[str, Any]]:
         """What today's rows are made of (see `settings_of`)."""
-        return settings_of(whole_plan(self.config))
+        return settings_of(self.config)
 
     def run(self) -> Outcome:
         """Bring the day to its committed state, in a directory that `RefreshFolder.create` has made.

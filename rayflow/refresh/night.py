@@ -128,38 +128,48 @@ class Night:
         return self.entry
 
     def _run(self) -> None:
-        folder = self._folder
-        migrate(folder.root)
-        if (begun := folder.last_config) and (kept := kept_defaults(self._config, begun)):
-            self._config = override(self._config, kept)
-        self._config = with_data_versions(with_trained_model(self._config, warn), None)
-        config, promote = self._config, self._config.refresh.promote
-        inform(f" {config.root}", label=f"{config.name}, {self._date}")
-        folder.check()
-        if not self._dry_run:
-            self._report_killed_nights()
-        if promote is not None:
-            check_hook(promote)
-        pointer = None if promote is None else pointer_for(folder, config.model)
-        if config.refresh.feedback is not None:
+        """The night's steps. Their methods follow in this order, and then those that keep its entry."""
+        self._open()
+        folder, promote = self._folder, self._config.refresh.promote
+        pointer = None if promote is None else pointer_for(folder, self._config.model)
+        if self._config.refresh.feedback is not None:
             self._check_reward()
         if self._dry_run:
             describe_dry_run(self._refresh(pointer), pointer)
             self._recorder.update(status="dry_run", exit_code=0, finished=time.time())
             return
+
+        # The model in service samples tonight's rows, so an earlier night's rollback and deployment come first.
         if promote is not None and pointer is not None:
             if self._roll_back(pointer):
-                pointer = pointer_for(folder, config.model)
+                pointer = pointer_for(folder, self._config.model)
             pointer = self._settle_service(promote, pointer)
+
         version = self._refresh_table(self._refresh(pointer))
+
         if version is not None and promote is not None:
             self._train_and_promote(promote)
             self._roll_back(required_pointer(folder), deploys=True)
-        elif version is not None and config.refresh.train:
+        elif version is not None and self._config.refresh.train:
             self._train(version)
+
         if self._recorder.is_started:
             self._report_killed_nights()  # one on another machine has been silent for long enough by now
         self._finish()
+
+    def _open(self) -> None:
+        """Settle tonight's configuration, and check the table's directory and the deploy hook."""
+        folder = self._folder
+        migrate(folder.root)
+        if (begun := folder.last_config) and (kept := kept_defaults(self._config, begun)):
+            self._config = override(self._config, kept)
+        config = self._config = with_data_versions(with_trained_model(self._config, warn), None)
+        inform(f" {config.root}", label=f"{config.name}, {self._date}")
+        folder.check()
+        if not self._dry_run:
+            self._report_killed_nights()
+        if config.refresh.promote is not None:
+            check_hook(config.refresh.promote)
 
     def _check_reward(self) -> None:
         """A day that is done keeps the reward that scored it. Ratings that come later wait for the next night."""
@@ -180,22 +190,66 @@ class Night:
                 self._recorder.update(reward=asdict(check) | {"sentences": check.sentences})
         self._config = with_served_reward(self._config, folder)
 
+    def _roll_back(self, pointer: Pointer, deploys: bool = False) -> bool:
+        """Take a model out of service that is clearly worse. Returns whether there was one."""
+        folder = self._folder
+        if due_rollback(folder, pointer) is None:
+            return False
+        self._enter("promotion")
+        with self._serving("a rollback") as serving:
+            before = required_pointer(folder)
+            if (rollback := due_rollback(folder, before)) is not None:  # a person may have been faster
+                message = (
+                    f"Rolled back from model {before.version} to model {rollback.model.version}. {rollback.reason} New "
+                    f"models wait until `rayflow table {shlex.quote(str(folder.root))} --promote-model --version N` "
+                    "names one."
+                )
+                check_model_folder(rollback.model.location(folder))
+                serving.check()
+                pointer = put_in_service(folder, before, rollback.model, "rollback")
+                self._recorder.update(rolled_back=message, **in_service(folder))
+                warn(message)
+                self._add_warnings(message)
+                if deploys:
+                    self._deploy(pointer)
+        return True
+
+    def _settle_service(self, options: PromoteOptions, pointer: Pointer) -> Pointer:
+        """Write the pointer and the hook's settings where they differ, and run a hook that is still due."""
+        folder, hook = self._folder, read_deployment(self._folder)
+        if is_stored(folder, pointer) and hook.configured(options) == hook and not hook.is_due(pointer):
+            return pointer
+        folder.create(self._config.name)
+        with self._serving("deployment"):
+            pointer = pointer_for(folder, self._config.model)
+            if not is_stored(folder, pointer):
+                store_pointer(folder, pointer)
+            store_deployment(folder, read_deployment(folder).configured(options))
+            self._deploy(pointer)
+        if (
+            self.entry.deploy == "deployed"
+            and pointer.by == "gate"
+            and (known := read_model(folder, pointer.version))
+        ):
+            self._recorder.update(
+                model=known.result
+            )  # the night that promoted it has only reported its failure
+        return pointer
+
+    def _deploy(self, pointer: Pointer) -> None:
+        """A failure does not stop the night's other work; it ends the night with exit code 1."""
+        if not read_deployment(self._folder).is_due(pointer):
+            return
+        self._enter("deploy")
+        try:
+            deploy(self._folder, pointer)
+            self._deploy_error = None
+        except DeployError as error:
+            self._deploy_error = error
+        self._recorder.update(deploy="deployed" if self._deploy_error is None else "failed")
+
     def _refresh(self, pointer: Pointer | None) -> Refresh:
         return Refresh(self._config, self._date, self._retry_failed, self._recompute, pointer)
-
-    def _enter(self, phase: history.Phase) -> None:
-        """Note that there is work to do. A call that finds none leaves no entry."""
-        self._recorder.update(phase=phase)
-        if not self._recorder.is_started:
-            self._folder.create(self._config.name)
-            self._recorder.start()
-            announce(self._config, self._folder, self.entry)
-
-    def _report_killed_nights(self) -> None:
-        for entry in history.killed_nights(self._folder):
-            warn(f"The refresh of {entry.date} did not finish. {entry.reasons[0]}")
-            announce(self._config, self._folder, entry)
-            history.store(self._folder, entry)  # afterwards: a kill in between tells twice, not never
 
     def _refresh_table(self, refresh: Refresh) -> int | None:
         """Returns the version to train on; None if it was held back, or there is none."""
@@ -239,52 +293,6 @@ class Night:
             )
         if done.report is not None:
             inform(str(done.report), label="Report:")
-
-    def _train(self, version: int) -> None:
-        """Without `refresh.promote` nothing acts on the result, but a worse model is reported."""
-        if is_run_gone(self._folder, version):
-            inform(f"Retention has removed the model of version {version}, or its rows were deleted.")
-            return
-        training = Training(self._config_of(version), self._folder, version)
-        if self._has_no_rows(training):
-            return
-        is_trained_now = self._run_training(training)
-        result = training.result(None)
-        inform(str(training.model), label="Policy:")
-        if result.reasons:
-            warn(
-                f"Warning: this policy is worse than its baseline. {' '.join(result.reasons)} Set "
-                "refresh.promote to make such a refresh end with exit code 3."
-            )
-        if is_trained_now or not self._recorder.is_started:
-            self._recorder.update(model=result, reasons=result.reasons)
-        if is_trained_now:
-            self._clean_models()
-
-    def _config_of(self, version: int) -> RefreshConfig:
-        """By the version's own day, so that a later night resumes its training with the same held-out prompts."""
-        config = with_training_reading(
-            config_of_day(self._config, self._folder.record(version).date or self._date)
-        )
-        if self._config.pools_held_out:
-            config = with_held_out_pool(config, self._folder, version)
-        return without_deleted(config, self._folder, version)
-
-    def _has_no_rows(self, training: Training) -> bool:
-        if is_empty := training.plan.rows.ids == frozenset():
-            inform("No new row has anything for the loss to learn from, so no model is trained.")
-        return is_empty
-
-    def _run_training(self, training: Training) -> bool:
-        """Returns whether there was anything to do."""
-        if training.is_done and not self._retry_failed:
-            return False
-        self._enter("training")
-        if warning := training.warning():
-            warn(warning)
-            self._add_warnings(warning)
-        training.run(self._retry_failed)
-        return True
 
     def _train_and_promote(self, options: PromoteOptions) -> None:
         """One night at a time, so that each trains from the model that the night before has promoted."""
@@ -363,68 +371,56 @@ class Night:
         emit(Notice(f"model {version}: {pointer.model}", "success", label="Promoted"))
         self._deploy(pointer)
 
-    def _roll_back(self, pointer: Pointer, deploys: bool = False) -> bool:
-        """Take a model out of service that is clearly worse. Returns whether there was one."""
-        folder = self._folder
-        if due_rollback(folder, pointer) is None:
-            return False
-        self._enter("promotion")
-        with self._serving("a rollback") as serving:
-            before = required_pointer(folder)
-            if (rollback := due_rollback(folder, before)) is not None:  # a person may have been faster
-                message = (
-                    f"Rolled back from model {before.version} to model {rollback.model.version}. {rollback.reason} New "
-                    f"models wait until `rayflow table {shlex.quote(str(folder.root))} --promote-model --version N` "
-                    "names one."
-                )
-                check_model_folder(rollback.model.location(folder))
-                serving.check()
-                pointer = put_in_service(folder, before, rollback.model, "rollback")
-                self._recorder.update(rolled_back=message, **in_service(folder))
-                warn(message)
-                self._add_warnings(message)
-                if deploys:
-                    self._deploy(pointer)
-        return True
-
     def _was_discard_since(self, version: int) -> bool:
         return any(
             each["by"] == "discard" for later, each in self._folder.promoted().items() if later > version
         )
 
-    def _settle_service(self, options: PromoteOptions, pointer: Pointer) -> Pointer:
-        """Write the pointer and the hook's settings where they differ, and run a hook that is still due."""
-        folder, hook = self._folder, read_deployment(self._folder)
-        if is_stored(folder, pointer) and hook.configured(options) == hook and not hook.is_due(pointer):
-            return pointer
-        folder.create(self._config.name)
-        with self._serving("deployment"):
-            pointer = pointer_for(folder, self._config.model)
-            if not is_stored(folder, pointer):
-                store_pointer(folder, pointer)
-            store_deployment(folder, read_deployment(folder).configured(options))
-            self._deploy(pointer)
-        if (
-            self.entry.deploy == "deployed"
-            and pointer.by == "gate"
-            and (known := read_model(folder, pointer.version))
-        ):
-            self._recorder.update(
-                model=known.result
-            )  # the night that promoted it has only reported its failure
-        return pointer
-
-    def _deploy(self, pointer: Pointer) -> None:
-        """A failure does not stop the night's other work; it ends the night with exit code 1."""
-        if not read_deployment(self._folder).is_due(pointer):
+    def _train(self, version: int) -> None:
+        """Without `refresh.promote` nothing acts on the result, but a worse model is reported."""
+        if is_run_gone(self._folder, version):
+            inform(f"Retention has removed the model of version {version}, or its rows were deleted.")
             return
-        self._enter("deploy")
-        try:
-            deploy(self._folder, pointer)
-            self._deploy_error = None
-        except DeployError as error:
-            self._deploy_error = error
-        self._recorder.update(deploy="deployed" if self._deploy_error is None else "failed")
+        training = Training(self._config_of(version), self._folder, version)
+        if self._has_no_rows(training):
+            return
+        is_trained_now = self._run_training(training)
+        result = training.result(None)
+        inform(str(training.model), label="Policy:")
+        if result.reasons:
+            warn(
+                f"Warning: this policy is worse than its baseline. {' '.join(result.reasons)} Set "
+                "refresh.promote to make such a refresh end with exit code 3."
+            )
+        if is_trained_now or not self._recorder.is_started:
+            self._recorder.update(model=result, reasons=result.reasons)
+        if is_trained_now:
+            self._clean_models()
+
+    def _config_of(self, version: int) -> RefreshConfig:
+        """By the version's own day, so that a later night resumes its training with the same held-out prompts."""
+        config = with_training_reading(
+            config_of_day(self._config, self._folder.record(version).date or self._date)
+        )
+        if self._config.pools_held_out:
+            config = with_held_out_pool(config, self._folder, version)
+        return without_deleted(config, self._folder, version)
+
+    def _has_no_rows(self, training: Training) -> bool:
+        if is_empty := training.plan.rows.ids == frozenset():
+            inform("No new row has anything for the loss to learn from, so no model is trained.")
+        return is_empty
+
+    def _run_training(self, training: Training) -> bool:
+        """Returns whether there was anything to do."""
+        if training.is_done and not self._retry_failed:
+            return False
+        self._enter("training")
+        if warning := training.warning():
+            warn(warning)
+            self._add_warnings(warning)
+        training.run(self._retry_failed)
+        return True
 
     def _serving(self, what: str) -> AbstractContextManager[Lease]:
         return serving_lease(self._folder, what, inform, self._config.refresh.lease_seconds)
@@ -462,6 +458,20 @@ class Night:
         )
         if text := health_text(self.entry):
             inform(text)
+
+    def _enter(self, phase: history.Phase) -> None:
+        """Note that there is work to do. A call that finds none leaves no entry."""
+        self._recorder.update(phase=phase)
+        if not self._recorder.is_started:
+            self._folder.create(self._config.name)
+            self._recorder.start()
+            announce(self._config, self._folder, self.entry)
+
+    def _report_killed_nights(self) -> None:
+        for entry in history.killed_nights(self._folder):
+            warn(f"The refresh of {entry.date} did not finish. {entry.reasons[0]}")
+            announce(self._config, self._folder, entry)
+            history.store(self._folder, entry)  # afterwards: a kill in between tells twice, not never
 
     def _add_warnings(self, *warnings: str) -> None:
         self._recorder.update(warnings=(*self.entry.warnings, *warnings))

@@ -68,3 +68,8 @@ class Todo:
             rewards=np.empty(0),
         )
         return with_stored_responses(row_alone)
+
+
+def todo_source(path: Place) -> dict[str, Any]:
+    """The settings of a dataset of such lines. Stored runs have the layout's name in their fingerprints."""
+    return {"path": str(path), "layout": {"kind": "rayflow.refresh.todo:Todo"}, "chat": False}

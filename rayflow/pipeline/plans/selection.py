@@ -115,9 +115,8 @@ def _check_place(old: Plan, plan: Plan) -> None:
     root = plan.config.root
     if root.absolute() == old.config.root.absolute():
         raise ConfigError(f"{root} is the run to select from. Give the new one another name: --name NAME.")
-    for stage, artifact in plan.artifacts.items():
-        if changes := artifact.changes(plan.identities[stage]):
-            raise ArtifactError(
-                f"{artifact.folder} was made from another configuration:\n{changes}\n"
-                "Give the new run another name: --name NAME."
-            )
+    for stage, changes in plan.outdated().items():
+        raise ArtifactError(
+            f"{plan.artifacts[stage].folder} was made from another configuration:\n{changes}\n"
+            "Give the new run another name: --name NAME."
+        )

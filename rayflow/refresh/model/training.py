@@ -11,7 +11,6 @@ import numpy as np
 
 from rayflow import job
 from rayflow.config import RunConfig
-from rayflow.config.load import as_settings
 from rayflow.config.refresh import PromoteOptions, RefreshConfig
 from rayflow.core.events import inform
 from rayflow.core.rows import Prompt
@@ -26,7 +25,7 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.prompt_format import prompt_format, write_prompt_format
 from rayflow.pipeline.result import result_run
 from rayflow.pipeline.reuse import Shelf
-from rayflow.pipeline.rounds.configs import round_config, starting_at
+from rayflow.pipeline.rounds.configs import starting_at
 from rayflow.pipeline.rounds.history import read_history, round_folders
 from rayflow.pipeline.run_dir import stored_config
 from rayflow.pipeline.stages.drift import START_STAGES
@@ -40,16 +39,15 @@ from rayflow.refresh.model.continual import plan_training
 from rayflow.refresh.model.gate import failed_checks, judge_model, stored_verdict
 from rayflow.refresh.model.serving import INITIAL, Pointer
 from rayflow.refresh.retention import is_run_gone, remove_groups, training_run
+from rayflow.refresh.runs import rounds_config, train_config
 from rayflow.refresh.table.changes import Attempt, stored_prompts
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.export import export, table_rows
-from rayflow.refresh.table.recipe import TODO_LAYOUT
 from rayflow.refresh.todo import line
 from rayflow.report.data_set import CARD
 from rayflow.storage.artifact import Artifact, fingerprint
 from rayflow.storage.files import numbers
 from rayflow.storage.paths import Place, delete, delete_remains, new_folder
-from rayflow.training.options import ADAPTIVE, MAY_BE_WANTED
 
 _OF_UNCHANGED_MODEL = (
     Role("read", "benchmark"),
@@ -142,9 +140,7 @@ class Training:
     def _outdated_stages(self) -> list[str]:
         """Those of other settings. Without any, the run takes what it can from earlier nights."""
         plan = build_run_plan(self.config)
-        stored = (name for name, artifact in plan.artifacts.items() if artifact.exists)
-        outdated = [name for name in stored if plan.artifacts[name].changes(plan.identities[name])]
-        if not outdated:
+        if not (outdated := [*plan.outdated()]):
             self._reuse_responses(plan)
         return outdated
 
@@ -232,55 +228,6 @@ def _last_winner(folder: RefreshFolder, version: int) -> float | None:
     return next(filter(None, (verdict.learning_rate for verdict in verdicts)), None)
 
 
-def train_config(
-    config: RefreshConfig, folder: RefreshFolder, version: int, selection: str = ""
-) -> RunConfig:
-    """The run that trains on a version: the refresh's own loss, reference and evaluation, the table's responses."""
-    # "score: always" is any refresh's, whatever its file says; a run on given responses samples nothing to score.
-    data = as_settings(config)
-    del data["refresh"], data["score"]
-    if config.train.is_adaptive:  # the run reads the samples as given responses, which have another default
-        data["train"]["learning_rate"] = ADAPTIVE
-    groups = folder.groups(version, selection)
-    is_given = (
-        config.source != "sampled"
-    )  # the table's texts would lose the turns and the token ids of episodes
-    data |= {} if is_given else {"source": "direct", "select": None, "pair": None}
-    data |= {"name": f"version-{version}", "runs_dir": str(folder.trained), "notify": None}
-    data["prompts"]["train"] = {
-        "path": str(groups / "data"),
-        "layout": {"kind": TODO_LAYOUT if is_given else "groups"},
-        "split_rule": config.prompts.train.split_rule,
-        "chat": False,
-    }
-    # What the sampler said of its tokens is not in the table: texts are encoded anew, and the reference reads them.
-    data["reference"]["source"] = "recompute"
-    _leave_out_sampling(data, config)
-    if config.train.searches and not config.train.validates:
-        data["prompts"]["validation"] = None
-    if config.refresh.continual is None and config.prompts.evaluation and not config.train.searches:
-        # Without `continual`, every fault holds a model back.
-        data["evaluate"]["limits"] = data["evaluate"]["limits"] or {"enforce": [*MAY_BE_WANTED]}
-    run = RunConfig.model_validate(data)
-    # As it is run, and stored: with the overrides of its one round.
-    return round_config(run, 1, run.model)
-
-
-def rounds_config(
-    config: RefreshConfig, folder: RefreshFolder, version: int, selection: str = ""
-) -> RunConfig:
-    """The job of rounds on a version's prompts. Every round samples from its own starting model."""
-    data = as_settings(config)
-    del data["refresh"], data["score"]
-    data |= {"name": f"version-{version}", "runs_dir": str(folder.trained), "notify": None}
-    data["prompts"]["train"] = {
-        "path": str(folder.groups(version, selection) / "data"),
-        "layout": {"kind": TODO_LAYOUT},
-        "chat": False,
-    }
-    return RunConfig.model_validate(data)
-
-
 def _is_other_job(run: RunConfig) -> bool:
     """Whether the directory holds a training that `run` cannot resume. Rounds cannot be recomputed stage by stage."""
     had_rounds = read_history(run.root) is not None
@@ -290,19 +237,6 @@ def _is_other_job(run: RunConfig) -> bool:
     adjustable["evaluate"] = {"original_model"}  # it only adds stages to the evaluation
     stored = stored_config(run.root, RunConfig)
     return stored.model_dump(exclude=adjustable) != run.model_dump(exclude=adjustable)
-
-
-def _leave_out_sampling(data: dict[str, Any], config: RefreshConfig) -> None:
-    """What has drawn the table's responses draws none here; how the policies answer held-out prompts stays."""
-    data["compute"]["sources"] = {}
-    if data["prompts"]["evaluation"] is None and config.train.choose is None and not config.train.stay_close:
-        del data["sample"], data["compute"]["sample"]  # both, for the one may not fit the other's default
-    else:
-        data["sample"] |= {
-            "model": None,
-            "sources": [],
-            "engine": config.policy_engine.model_dump(mode="json"),
-        }
 
 
 def _with_rewards(row: dict[str, Any]) -> Prompt:

@@ -17,8 +17,7 @@ from rayflow.refresh.corrections import with_first_template
 from rayflow.refresh.days import Days, has_prompts, has_rows
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.deleted import DeletedRows, text_key
-from rayflow.refresh.table.recipe import TODO_LAYOUT
-from rayflow.refresh.todo import line, read_back
+from rayflow.refresh.todo import line, read_back, todo_source
 from rayflow.sources.read import read
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.files import replacing
@@ -110,7 +109,7 @@ def _with_source(config: RefreshConfig, part: str, rows: list[Prompt], pool: Pla
     if not path.exists():
         path.parent.mkdir(parents=True, exist_ok=True)
         write_rows(path, rows)
-    source = PromptSource.model_validate({"path": str(path), "layout": {"kind": TODO_LAYOUT}, "chat": False})
+    source = PromptSource.model_validate(todo_source(path))
     return config.model_copy(update={"prompts": config.prompts.model_copy(update={part: source})})
 
 

@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 from typing import Any
 
-from rayflow.config import PromptSource, RunConfig
+from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig
 from rayflow.core.options import build
 from rayflow.core.rows import TYPED_COLUMN, Prompt
@@ -23,11 +23,11 @@ from rayflow.models.chat.episode import episodes_of
 from rayflow.models.resolve import model_digest
 from rayflow.pipeline.checks.data import Looked
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.plan import Plan, own_identity
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.rounds.configs import for_endpoints
 from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.refresh.runs import data_config
 from rayflow.refresh.table.examples import stored_example
 from rayflow.rewards.base import RewardNeeds, reward_needs
 from rayflow.storage.artifact import fingerprint
@@ -36,7 +36,6 @@ from rayflow.storage.paths import Place
 STAGES = ("prompts", "sample", "score", "select", "pair")
 _GIVEN = {"model": "given", "content": "given"}
 """The policy of responses that were made elsewhere, whichever model is in service."""
-TODO_LAYOUT = "rayflow.refresh.todo:Todo"
 
 
 @dataclass(frozen=True)
@@ -72,12 +71,13 @@ class Recipe:
 PARTS = tuple(each.name for each in fields(Recipe))
 
 
-def settings_of(plan: Plan) -> dict[str, dict[str, Any]]:
+def settings_of(config: RefreshConfig) -> dict[str, dict[str, Any]]:
     """What each part of the recipe is made of, by its name in `Recipe`; the prompts' file is no part of it.
 
     Raises:
         ConfigError: a row would depend on the other rows of its day.
     """
+    plan = whole_plan(config)
     if "range" in plan.stages:
         raise ConfigError(
             "select.low and select.high: give them as numbers. A refresh computes only some prompts each day, "
@@ -91,7 +91,7 @@ def settings_of(plan: Plan) -> dict[str, dict[str, Any]]:
             "to the next."
         )
 
-    if isinstance(plan.config, RunConfig) and len(plan.config.sample.resolved_sources) > 1:
+    if len(config.sample.resolved_sources) > 1:
         raise ConfigError("sample.sources: keep one entry. A refresh samples from a single model.")
 
     if "sample-stronger" in plan.stages:
@@ -100,19 +100,18 @@ def settings_of(plan: Plan) -> dict[str, dict[str, Any]]:
     def part(*names: str) -> dict[str, Any]:
         found = {}
         for name in names:
-            stage = plan.stages[name]
-            found[name] = {**stage.identity(), "models": [model_digest(model) for model in stage.models]}
+            found[name] = own_identity(plan.stages[name])
             # Rows with such ties stay valid: training skips the ties when it reads the table.
             found[name].pop("poor_ties", None)
         return found
 
-    if isinstance(plan.config, RunConfig) and not plan.config.selects:
+    if not config.selects:
         encoding = {"sample": plan.stages["encode"].identity()}
         return {
             "policy": _GIVEN,
             "sampling": encoding,
             "reward": {},
-            "selection": {"source": plan.config.source},
+            "selection": {"source": config.source},
         }
     sample = plan.stages["sample"]
     # An endpoint's model has no weights here.
@@ -126,7 +125,7 @@ def settings_of(plan: Plan) -> dict[str, dict[str, Any]]:
 
 
 def recipe_of(settings: dict[str, dict[str, Any]], names: Mapping[str, str]) -> Recipe:
-    """The recipe of a plan's settings (see `settings_of`), in a table whose `fingerprints` are `names`."""
+    """The recipe of a night's settings (see `settings_of`), in a table whose `fingerprints` are `names`."""
     prints = {part: fingerprint(made_of) for part, made_of in settings.items() if part != "policy"}
     prints = {part: names.get(each, each) for part, each in prints.items()}
     return Recipe(policy=_policy_name(**settings["policy"]), **prints)
@@ -182,8 +181,7 @@ def data_plan(config: RefreshConfig, folder: Place, todo: Place) -> Plan:
         folder: where the run goes.
         todo: the prompts, as `todo` writes them.
     """
-    # Failures are the gate's to judge: it sees them beside the rows that need not be computed.
-    plan = build_run_plan(run_config(config, folder, {"max_failed_fraction": 1.0}, todo))
+    plan = build_run_plan(data_config(config, folder, todo))
     return replace(plan, steps=_data_steps(plan))
 
 
@@ -219,20 +217,6 @@ def checked_plan(config: RefreshConfig, source: PromptSource | None) -> tuple[Pl
         config.model_copy(update={"prompts": config.prompts.model_copy(update={"train": source})})
     )
     return plan, [each for each in preflight(plan) if each.source.name == source.name]
-
-
-def run_config(config: RefreshConfig, folder: Place, settings: dict, todo: Place) -> RunConfig:
-    """The refresh's configuration as that of a run in `folder` that only samples, scores, selects and pairs."""
-    data = config.model_dump(mode="json", exclude={"refresh"})
-    data |= {"name": folder.name, "runs_dir": str(folder.parent), "notify": None, **settings}
-    data["prompts"] = {"train": {"path": str(todo), "layout": {"kind": TODO_LAYOUT}, "chat": False}}
-    data |= {} if config.selects else {"score": "needed"}
-    if config.rounds.num != 1:
-        data["rounds"], data["budget"] = {}, for_endpoints(config.budget)
-    data["train"]["choose"] = None
-    data["evaluate"]["benchmarks"] = []  # their questions were left out when the prompts were chosen
-    data["sample"]["logprobs"] = "always"  # the table has a column of them
-    return RunConfig.model_validate(data)
 
 
 def check_rows(num_rows: int, num_todo: int) -> None:

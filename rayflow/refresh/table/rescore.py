@@ -18,11 +18,12 @@ from rayflow.core.rows import Prompt, Scores
 from rayflow.core.schema import schema_of
 from rayflow.errors import StageError
 from rayflow.pipeline.execute import Pipeline, make_runner
+from rayflow.pipeline.reuse import fill_samples
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.recipe import data_plan
-from rayflow.refresh.table.stored_samples import SAMPLE_COLUMNS, candidates_of, fill_samples
+from rayflow.refresh.table.stored_samples import SAMPLE_COLUMNS, candidates_of
 from rayflow.refresh.todo import line
 from rayflow.storage.artifact import each_shard
 from rayflow.storage.paths import Place, delete

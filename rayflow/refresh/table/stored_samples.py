@@ -1,4 +1,4 @@
-"""Responses that a table or an earlier attempt holds, as the sample stage of a new attempt.
+"""Responses that a table or an earlier attempt holds, as rows for the sample stage of a new attempt.
 
 The table has the texts and lengths of responses, but no token ids. Scoring, selection and pairing need no more. Their
 place is taken by negative ids, which no model accepts.
@@ -6,8 +6,7 @@ place is taken by negative ids, which no model accepts.
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
@@ -17,61 +16,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from rayflow.core.rows import Candidates
-from rayflow.core.schema import from_table, to_table
-from rayflow.pipeline.plan import Plan, stored_stages
-from rayflow.pipeline.retry.patch import begin_retry, outdated_rows, prompt_ids, set_outdated_rows
-from rayflow.pipeline.run_dir import open_run
+from rayflow.core.schema import from_table
+from rayflow.pipeline.plan import stored_stages
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.refresh.table.changes import EARLIER, Attempt, Base, Request, known_rows, oldest_off_policy
 from rayflow.refresh.table.recipe import Recipe
-from rayflow.storage.artifact import Artifact, as_written
+from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import write_json
-from rayflow.storage.paths import names_in, scratch
+from rayflow.storage.paths import names_in
 
 SAMPLE_COLUMNS = ("prompt_id", "responses", "logprobs", "finish_reasons", "seed", "thoughts", "num_tokens")
-
-
-def fill_samples(plan: Plan, rows_for: Callable[[SampleStage, set[str]], Iterable[list[Any]]]) -> int:
-    """Give a run the stored responses to its prompts; the run then samples only the other prompts.
-
-    Args:
-        plan: of the run, whose prompts are finished.
-        rows_for: batches of the stage's rows for some of these prompt ids, each once.
-
-    Returns:
-        The number of prompts that got responses.
-    """
-    stage, prompts = plan.stages["sample"], plan.artifacts["prompts"]
-    if not isinstance(stage, SampleStage):  # given responses come with their prompts
-        return 0
-    target = as_written(plan.artifacts["sample"])
-    target.code = plan.artifacts["sample"].code
-    if target.committed:
-        return 0
-    with open_run(plan.config), scratch() as directory:
-        target.begin(plan.identities["sample"], prompts.num_shards)
-        shards = {index: prompt_ids(prompts, index) for index in target.pending_shards()}
-        wanted = {each for ids in shards.values() for each in ids}
-        # The rows arrive in another order than the shards have. A mapped file keeps them out of memory.
-        spool, places = str(directory / "samples.arrow"), dict[str, tuple[int, int]]()
-        with pa.ipc.new_file(spool, to_table([], stage.writes).schema) as sink:
-            for number, rows in enumerate(rows_for(stage, wanted)):
-                places |= {row.prompt_id: (number, place) for place, row in enumerate(rows)}
-                sink.write_batch(to_table(rows, stage.writes).to_batches()[0])
-        shards = {index: ids for index, ids in shards.items() if any(each in places for each in ids)}
-        missing = {index: set(ids) - places.keys() for index, ids in shards.items()}
-        if any(missing.values()):
-            begin_retry(plan.config.root)
-            set_outdated_rows(target, outdated_rows(target) | missing)
-        with pa.memory_map(spool) as source:
-            batches = pa.ipc.open_file(source)
-            for index, ids in shards.items():
-                found = (places[each] for each in ids if each in places)
-                parts = [batches.get_batch(number).slice(place, 1) for number, place in found]
-                target.shards.write(index, pa.Table.from_batches(parts).combine_chunks())
-        if not target.pending_shards():  # else its engine would be started for nothing
-            target.commit(time.time(), 0.0)
-    return len(places)
 
 
 def stored_rows(

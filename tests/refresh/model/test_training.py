@@ -18,7 +18,7 @@ from rayflow.pipeline.checks.settings import unread_settings
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.run_dir import stored_config
 from rayflow.refresh import commands
-from rayflow.refresh.model.training import train_config
+from rayflow.refresh.runs import train_config
 from rayflow.terminal.listener import printing_to
 from tests.pipeline.helpers import tables
 from tests.refresh.conftest import DAYS, Nightly
