@@ -73,7 +73,7 @@ def reselected(old: Plan, overrides: list[str], name: str | None) -> Plan:
 
 def _check_needs_no_model(old: Plan, plan: Plan) -> None:
     """Refuse a selection that nothing stored is enough for."""
-    if plan.method.num_resamples:
+    if plan.method and plan.method.num_resamples:
         raise ConfigError(
             "Selecting again loads no model, so it cannot sample again: add --set select.shortfall=keep or =skip."
         )
