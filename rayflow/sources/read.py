@@ -30,6 +30,7 @@ from rayflow.sources.base import (
     RowError,
 )
 from rayflow.sources.columns.names import is_empty
+from rayflow.sources.columns.resolution import Resolutions
 from rayflow.sources.columns.winners import is_good
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
@@ -71,6 +72,7 @@ def read(
     undated_tasks: Collection[str] = (),
     own_reader: OwnReader = lambda part: None,
     has_all_splits: bool = False,
+    resolutions: Resolutions | None = None,
 ) -> Iterator[Prompt | Failure]:
     """Records of a source in order; a row that cannot be used, or came before, is a `Failure`.
 
@@ -85,12 +87,13 @@ def read(
         undated_tasks: the logs of a mix whose votes are marked as `given.EVERY_DAY`.
         own_reader: see `OwnReader`.
         has_all_splits: nothing is trained or measured on the rows, so those of a test split may be among others.
+        resolutions: how earlier readers of the same files have resolved the columns. A new dataset's are added.
 
     Raises:
         DataError: a file cannot be read, or has rows of several splits.
     """
     taken = Counter() if taken is None else taken
-    rows = _records(source, record, look, IdSet(), taken, rewrite, own_reader, has_all_splits)
+    rows = _records(source, record, look, IdSet(), taken, rewrite, own_reader, has_all_splits, resolutions)
     if record is not GivenPrompt or getattr(build("layout", source.layout), "reads_as_written", False):
         return rows  # a refresh writes its rows grouped
     if undated_tasks:
@@ -155,9 +158,10 @@ def _records(
     look: Look,
     seen: IdSet,
     taken: Counter[str],
-    rewrite: Rewrite | None = None,
-    own_reader: OwnReader = lambda part: None,
-    has_all_splits: bool = False,
+    rewrite: Rewrite | None,
+    own_reader: OwnReader,
+    has_all_splits: bool,
+    resolutions: Resolutions | None,
 ) -> Iterator[Prompt | Failure]:
     """The rows of a source, or of its mix, without those that it is not to have."""
     with ExitStack() as stack:
@@ -178,7 +182,9 @@ def _records(
             parts = [
                 _counted(
                     own_reader(part)
-                    or _records(part, record, look, seen, taken, None, own_reader, has_all_splits),
+                    or _records(
+                        part, record, look, seen, taken, None, own_reader, has_all_splits, resolutions
+                    ),
                     part.name,
                     taken,
                 )
@@ -187,9 +193,11 @@ def _records(
             rows = islice(mixed(parts, [part.weight for part in source.mix]), source.limit)
             rows = (_filtered(row, before) for row in rows)
         elif record is GivenPrompt:
-            rows = (_filtered(row, before) for _, row in LogReader(source, look).rows(has_all_splits))
+            log = LogReader(source, look, resolutions)
+            rows = (_filtered(row, before) for _, row in log.rows(has_all_splits))
         else:
-            reader = RowReader(source, look, record is Prompt, labelled=record is LabelledExample)
+            labelled = record is LabelledExample
+            reader = RowReader(source, look, record is Prompt, labelled=labelled, resolutions=resolutions)
             rows = _unique(reader, record, seen, before, rewrite, has_all_splits)
         for row in rows:
             yield _filtered(row, after)

@@ -39,7 +39,7 @@ from rayflow.sources.columns.canonical import UNREAD, Canonical
 from rayflow.sources.columns.named import NamedColumns, NamedRow
 from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty
 from rayflow.sources.columns.paths import MISSING, columns_line, value_at
-from rayflow.sources.columns.winners import Verdicts
+from rayflow.sources.columns.resolution import Resolution, Resolutions
 from rayflow.sources.dedup import (
     normalized,
 )
@@ -47,7 +47,7 @@ from rayflow.sources.files.locate import RawRow, read_rows, split_of_rows
 from rayflow.sources.files.splits import is_held_out, split_in
 from rayflow.sources.files.suffixes import form_of
 from rayflow.sources.holdout import UNIT_COLUMN
-from rayflow.sources.layouts.auto import Auto
+from rayflow.sources.layouts.auto import Auto, layout_of
 from rayflow.sources.layouts.fields import as_chat, has, refuse_tools_and_images
 from rayflow.sources.layouts.next_turn import next_turns, read_with_calls
 from rayflow.sources.layouts.prompts import parse_prompt
@@ -58,6 +58,7 @@ from rayflow.sources.plain_rows import PlainRows
 from rayflow.sources.prompt_template import cell, cell_value, read_templated, written_target
 from rayflow.sources.published import GYM_REQUEST, gym_request, read_published
 from rayflow.sources.tool_conversations import uses_tools, without_nulls
+from rayflow.storage.artifact import fingerprint
 
 FIRST_ROWS = 1000
 """Rows of a source that tell its layout, and whether its prompts have a column."""
@@ -82,6 +83,7 @@ class RowReader:
         of_one: take answers as they stand, and refuse rows whose responses are not from one author.
         labelled: make responses of single answers that a label calls good or bad (see `LabelledExample`).
         ids_only: the caller reads only each record's id, so metadata and `checks` may be missing.
+        resolutions: see `read`.
 
     Attributes:
         checks: of the last usable row (see `checks_of`).
@@ -95,7 +97,9 @@ class RowReader:
         of_one: bool = False,
         labelled: bool = False,
         ids_only: bool = False,
+        resolutions: Resolutions | None = None,
     ) -> None:
+        self._resolutions = {} if resolutions is None else resolutions
         self._ids_only = ids_only
         self._source, self._look, self._prompts_only, self._of_one = source, look, prompts_only, of_one
         self._layout: Layout = build("layout", source.layout)
@@ -108,10 +112,10 @@ class RowReader:
         self._named = NamedColumns(source, with_reward=False)
         is_named = self._own or source.paths or source.prompt_template
         self._reads_exports = type(self) is RowReader and not is_named
-        self._has_prompts = self._is_columnar = False
+        self._is_columnar = False
         is_plain = type(self) is RowReader and prompts_only and look is ignore and PlainRows.fits(source)
         self._plain = PlainRows(source) if is_plain else None
-        self._verdicts = Verdicts()
+        self._resolution = Resolution()
         self._labelled = labelled
         self._labels: list[str] = []  # columns of the last row that called its answer good or bad
         self._roles: dict[str, str] | None = None  # what the columns of the last row were read as
@@ -139,10 +143,13 @@ class RowReader:
     def __iter__(self) -> Iterator[tuple[str, Any]]:
         rows: Iterator[_Row] = islice(self._rows(), self._source.limit)
         if not self._own:
-            self._named.check(self._raw_rows())
-            first = list(islice(rows, FIRST_ROWS))
-            self._look_ahead([self._named.apply(values) for values in self._readable(first)])
-            rows = chain(first, rows)
+            key = self._resolution_key()
+            if key not in self._resolutions:
+                self._named.check(self._raw_rows())
+                first = list(islice(rows, FIRST_ROWS))
+                self._resolve([self._named.apply(values) for values in self._readable(first)])
+                self._resolutions[key], rows = self._resolution, chain(first, rows)
+            self._use(self._resolutions[key])
         path, from_table = None, False
         for count, (row, task) in enumerate(rows, start=1):
             if row.path is not path:
@@ -176,6 +183,11 @@ class RowReader:
                     where,
                     Failure(prompt_id=f"row-{count}", reason=reason, detail=f"{where}: {hide(said)}"[:1000]),
                 )
+
+    def _resolution_key(self) -> str:
+        """The dataset's name. A mix may list one file twice, with other settings."""
+        reader = [type(self) is RowReader, self._prompts_only]
+        return f"{self._source.name}#{fingerprint({'source': self._source.identity(), 'reader': reader})}"
 
     def _rows(self) -> Iterator[_Row]:
         rows = read_rows(self._source)
@@ -211,7 +223,7 @@ class RowReader:
 
     def _canonical(self, row: NamedRow, values: dict[str, Any]) -> Canonical:
         """`values` are the row's, without any that were read already."""
-        plain = partial(read_published, chat=self._source.chat, verdicts=self._verdicts)
+        plain = partial(read_published, chat=self._source.chat, verdicts=self._resolution.verdicts)
         template = self._source.prompt_template
         found = plain(values) if template is None else read_templated(values, template, plain, row.raw)
         row.restore(found.columns)
@@ -233,7 +245,8 @@ class RowReader:
     def single(self, values: dict[str, Any]) -> Prompt:
         """The record of a row that is the whole source."""
         row = self._named.apply(values)
-        self._look_ahead([row])
+        self._resolve([row])
+        self._use(self._resolution)
         return list(self._cuts(row))[-1] if self._is_cut(row) else self._with_metadata(row)
 
     def _is_cut(self, row: NamedRow) -> bool:
@@ -281,16 +294,23 @@ class RowReader:
         self.checks = checks_of(row.raw, self._roles) if metadata else ""
         return made if metadata == made.metadata else replace(made, metadata=metadata)
 
-    def _look_ahead(self, rows: list[NamedRow]) -> None:
-        """What only several rows can tell: the layout, and whether a row without a prompt lacks it."""
-        self._verdicts.look([row.values for row in rows])
+    def _resolve(self, rows: list[NamedRow]) -> None:
+        """Fill in this reader's resolution from the first rows."""
+        resolution = self._resolution
+        resolution.verdicts.look([row.values for row in rows])
         found = []
         for row in rows:
             with suppress(RowError):  # of the template; the row fails when it is read
-                found.append(self._canonical(row, row.values).values)
-        self._has_prompts = any(has(row, "prompt") or has(row, "messages") for row in found)
+                canonical = self._canonical(row, row.values)
+                found.append(canonical.values)
+                resolution.roles = canonical.columns.read | resolution.roles
+        resolution.has_prompts = any(has(row, "prompt") or has(row, "messages") for row in found)
+        resolution.layout = layout_of(found) if isinstance(self._layout, Auto) else None
+
+    def _use(self, resolution: Resolution) -> None:
+        self._resolution = resolution
         if isinstance(self._layout, Auto):
-            self._layout.choose(found)
+            self._layout.use(resolution.layout)
 
     def _record(self, row: NamedRow) -> Prompt:
         if self._own:  # which may know what to do with tools and images, and reads the file's own columns
@@ -320,7 +340,7 @@ class RowReader:
             raise found.undecided
         if found.is_undesired and not self._of_one:
             raise RowError(UNDESIRED, "its response is labelled as bad")
-        if self._has_prompts and not is_asked and isinstance(values.get("chosen"), str):
+        if self._resolution.has_prompts and not is_asked and isinstance(values.get("chosen"), str):
             raise RowError(EMPTY_PROMPT, "has no prompt, although other rows have one")
         if not is_asked and isinstance(values.get("chosen"), str) and (names := _may_ask(found)):
             raise RowError(

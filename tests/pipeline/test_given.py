@@ -17,6 +17,7 @@ from rayflow.config import RunConfig
 from rayflow.errors import ConfigError, DataError
 from rayflow.models.chat.multi_turn import as_read, is_own
 from rayflow.models.resolve import load_tokenizer
+from rayflow.pipeline.checks.data import check_data
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.score import ScoreStage
@@ -24,7 +25,7 @@ from rayflow.terminal.listener import printing_to
 from rayflow.training.dataset import GroupFile
 from rayflow.training.metrics import read_metrics
 from tests.pipeline.conftest import raises
-from tests.pipeline.helpers import tables
+from tests.pipeline.helpers import run_data, tables
 
 PAIRS = [{"prompt": f"Number {i}: ", "chosen": "a joy " * (i + 1), "rejected": "dull"} for i in range(5)]
 
@@ -216,6 +217,13 @@ def test_a_target_that_is_missing_or_longer_than_the_context_is_a_failure(tmp_pa
     assert not {group.prompt_id for group in groups} & {failure.prompt_id for failure in failed}
     page = (plan.config.root / "report.html").read_text()
     assert "encode-target" in page and "no target" in page
+
+
+def test_the_checks_of_a_resumed_run_read_its_stored_rows(tmp_path, tiny_model, monkeypatch):
+    plan = plan_of(tmp_path, tiny_model, [row | {"target": "Gold."} for row in PAIRS], train=SLIC)
+    run_data(plan.config)
+    monkeypatch.setattr("rayflow.sources.row_reader.read_rows", lambda _: pytest.fail("the file was read"))
+    check_data(plan.config, plan.method)
 
 
 def test_data_without_any_target_is_refused_before_time_is_spent(tmp_path, tiny_model):

@@ -15,7 +15,9 @@ from rayflow.errors import ArtifactError, DataError, StageError
 from rayflow.pipeline.progress.stage import StageCount
 from rayflow.pipeline.stages.base import StageContext
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.sources.columns.resolution import load_resolutions
 from rayflow.sources.read import read
+from rayflow.sources.row_reader import RowReader
 from rayflow.storage.artifact import Artifact, Shards
 from rayflow.tools.export import write_trl
 from tests.pipeline.helpers import run_data
@@ -211,6 +213,34 @@ def test_a_stopped_stage_goes_on_with_the_shards_that_it_was_begun_with(
         _ = Artifact(folder).num_shards
     artifact = run(many(path, rows, shard_size=5), folder)
     assert artifact.shards.marker(0) == first and shards(artifact) == whole
+
+
+def test_a_resumed_stage_reads_the_columns_as_it_has_stored_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    compared = {"response_1": "first", "response_2": "second"}
+    rows = [{"question": f"Why {i}?", **compared, "winner": winner} for i, winner in enumerate((1, 0, 1))]
+    path = Path(written(tmp_path / "votes.jsonl", *rows))
+    artifact = run(stage(path, Example), tmp_path / "01-prompts")
+    (resolution,) = load_resolutions(artifact.folder).values()
+    assert resolution.layout == "trl" and resolution.roles["winner"] == "better"
+
+    artifact.shards.forget([1, 2])
+    monkeypatch.setattr(RowReader, "_resolve", lambda *_: pytest.fail("the columns were resolved again"))
+    artifact = run(stage(path, Example), artifact.folder)
+    stored_rows = [row for i in range(3) for row in from_table(artifact.shards.read(i), Example)]
+    assert [row.responses[row.pairs[0][0]] for row in stored_rows] == ["second", "first", "second"]
+
+
+def test_each_dataset_of_a_mix_is_resolved_once_by_all_readers_of_a_stage(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mix = PromptSource.model_validate([{"path": str(path)}, {"path": str(path), "chat": True}])
+    made = PromptStage(name="prompts", source=mix, shard_size=1, writes=Example)
+    first = [row.prompt_id for row in made.read()]
+    monkeypatch.setattr(RowReader, "_resolve", lambda *_: pytest.fail("the columns were resolved again"))
+    assert [row.prompt_id for row in made.read()] == first
+    assert len(load_resolutions(run(made, path.parent / "01-prompts").folder)) == 2
 
 
 def test_a_file_that_breaks_off_leaves_nothing_behind(path: Path) -> None:

@@ -30,11 +30,12 @@ from rayflow.models.chat.template import (
 from rayflow.models.resolve import chat_template, context_length, load_tokenizer, resolve_model
 from rayflow.pipeline.checks.tokenization import tokenization_notes
 from rayflow.pipeline.method import Method
-from rayflow.pipeline.plan import Plan
+from rayflow.pipeline.plan import Plan, committed_stage, stored_stages
 from rayflow.pipeline.stages.base import Stage
+from rayflow.pipeline.stages.base import read_rows as read_shard
 from rayflow.pipeline.stages.drift import BundledPromptStage
 from rayflow.pipeline.stages.encode import GivenStage
-from rayflow.pipeline.stages.prompts import PromptStage, no_prompts
+from rayflow.pipeline.stages.prompts import PromptStage, no_prompts, source_identity
 from rayflow.pipeline.stages.reward_model import RankerEncodeStage, pair_encoder
 from rayflow.rewards.base import reward_needs
 from rayflow.rewards.classifier.input_encoder import InputEncoder
@@ -43,6 +44,7 @@ from rayflow.sources.files.locate import doubts, read_rows, task_name
 from rayflow.sources.read import datasets_of, has_ratings, is_named_log, read
 from rayflow.sources.survey import PAIR_LINE, Survey, survey
 from rayflow.storage.artifact import Artifact
+from rayflow.storage.paths import Place
 
 MAX_REFUSED = 10_000
 """Rows of a source that may be refused before the first usable one: a large file is not read to its end."""
@@ -231,7 +233,8 @@ def surveyed(stage: PromptStage | GivenStage) -> Survey:
 def _survey(stage: PromptStage | GivenStage) -> Survey:
     """A log is grouped before it gives a row, so its beginning is tried alone first."""
     if isinstance(stage, PromptStage) and stage.is_grouped and _is_longer(stage.source, LOG_ROWS):
-        beginning = replace(stage, source=stage.source.model_copy(update={"limit": LOG_ROWS}))
+        first_rows = stage.source.model_copy(update={"limit": LOG_ROWS})
+        beginning = replace(stage, source=first_rows, resolutions={})
         with suppress(DataError):  # a real fault is raised again below
             seen = survey(beginning.read)
             if seen.kinds or seen.num_refused >= LOG_ROWS:
@@ -463,29 +466,44 @@ def check_data(config: RunConfig, method: Method) -> None:
     """
     _check_learned(config, method)
     loss, train = config.train.loss, config.prompts.train
-    if method.needs.targets and not _has_targets(train):
+    if method.needs.targets and not _has_targets(config.root, train):
         raise ConfigError(
             f"Loss '{loss.kind}' reads targets, and no row of {train.name} has a 'target'. Add targets, or "
             "configure the loss not to need them: for slic, y_ref: best or regularization: 0."
         )
     source, choose = config.prompts.validation, config.train.choose
     compared = choose is not None and choose.baseline == "target"
-    if source is not None and compared and not _has_targets(source):
+    if source is not None and compared and not _has_targets(config.root, source):
         raise ConfigError(
             f"train.choose compares checkpoints with the targets of {source.name}, and no row there has a 'target'. "
             "Add targets, or set train.choose.baseline: sft to compare with samples of the policy before training."
         )
     source = config.prompts.evaluation
-    if source is not None and config.evaluate.baseline == "target" and not _has_targets(source):
+    if source is not None and config.evaluate.baseline == "target" and not _has_targets(config.root, source):
         raise ConfigError(
             f"evaluate.baseline=target compares with the targets of {source.name}, and no row there has a 'target'. "
             "Add targets, or set evaluate.baseline: sft."
         )
 
 
-def _has_targets(source: PromptSource) -> bool:
-    """Whether any usable row brings a target; read up to the first one that does."""
-    return any(row.target for row in read(source, Prompt) if isinstance(row, Prompt))
+def _stored_stage(root: Place, source: PromptSource, record: type[Prompt]) -> Artifact | None:
+    """The job's finished stage with rows of a source as it is now. A stage of any record type has its prompts."""
+    wanted = source_identity(source) | ({} if record is Prompt else {"rows": record.__name__})
+    stages = (committed_stage(root, name) for name in stored_stages(root) if name.endswith("prompts"))
+    return next((each for each in stages if each and wanted.items() <= (each.identity or {}).items()), None)
+
+
+def _rows(root: Place, source: PromptSource, record: type[Prompt]) -> Iterator[Any]:
+    """The usable rows, for a check that ends at its first match. The stored ones come first and spare it the file."""
+    with suppress(ArtifactError):  # the stage that reads a corrupt shard reports it
+        if (stored := _stored_stage(root, source, record)) is not None:
+            for index in range(stored.num_shards):
+                yield from read_shard([stored], index, record)
+    yield from (row for row in read(source, record) if isinstance(row, Prompt))
+
+
+def _has_targets(root: Place, source: PromptSource) -> bool:
+    return any(row.target for row in _rows(root, source, Prompt))
 
 
 def _check_learned(config: RunConfig, method: Method) -> None:
@@ -495,7 +513,7 @@ def _check_learned(config: RunConfig, method: Method) -> None:
         ConfigError: no row has pairs, responses or a target to learn from.
     """
     path, loss = config.prompts.train.name, config.train.loss
-    if config.source == "targets" and not _has_targets(config.prompts.train):
+    if config.source == "targets" and not _has_targets(config.root, config.prompts.train):
         raise ConfigError(
             f"source: targets learns from targets, and no row of {path} has a 'target'. Give prompts.train.path rows "
             "with targets, or set source: sampled or direct."
@@ -515,7 +533,7 @@ def _check_learned(config: RunConfig, method: Method) -> None:
     if method.needs.rewards and config.reward is None:
         _check_scored(config, method)
     paired = method.unit == "pairs"
-    rows = (row for row in read(config.prompts.train, method.given) if isinstance(row, Example))
+    rows = _rows(config.root, config.prompts.train, method.given)
     if not any(row.pairs if paired else row.responses for row in rows):
         missing, keys = ("pair", "'chosen' and 'rejected'") if paired else ("response", "'responses'")
         naming = f" If a pair has other names, set {PAIR_LINE} next to path." if paired else ""
@@ -532,7 +550,7 @@ def _check_scored(config: RunConfig, method: Method) -> None:
         ConfigError: no row has any.
     """
     path, loss = config.prompts.train.name, config.train.loss
-    rows = (row for row in read(config.prompts.train, method.given) if isinstance(row, Example))
+    rows = _rows(config.root, config.prompts.train, method.given)
     if not any(row.rewards.size and np.isfinite(row.rewards).all() for row in rows):
         raise ConfigError(
             f"Loss '{loss.kind}' reads scores of the responses, and no row of {path} has any. Give the rows "
@@ -548,7 +566,7 @@ def check_compared(config: EvaluateConfig) -> None:
         ConfigError: no row has one.
     """
     sides = [name for name in ("policy", "baseline") if getattr(config, name).target]
-    if sides and config.prompts is not None and not _has_targets(config.prompts):
+    if sides and config.prompts is not None and not _has_targets(config.root, config.prompts):
         raise ConfigError(
             f"{sides[0]}: target uses the targets of {config.prompts.name}, and no row there has a 'target'. "
             f"Add targets, or name another {sides[0]}, such as sft."

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import chain, count
 from typing import Any
 
@@ -20,6 +20,7 @@ from rayflow.pipeline.stages.base import StageContext, WholeStage
 from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.runtime.threads import ahead
 from rayflow.sources.base import OTHER_SPLIT
+from rayflow.sources.columns.resolution import Resolutions, load_resolutions, store_resolutions
 from rayflow.sources.files.locate import source_digest
 from rayflow.sources.read import Look, ignore, read
 from rayflow.storage.artifact import NUM_OTHER_SPLIT, Artifact
@@ -53,6 +54,7 @@ class PromptStage(WholeStage):
         span: indices [start, stop) of the usable rows to store; None stores all.
         has_all_splits: see `sources.read.read`.
         snapshot: a stored copy of these rows, which is read in place of the source. Its rows have been checked.
+        resolutions: of the source's columns. The checks and the stage share them, and the stage stores them.
     """
 
     source: PromptSource
@@ -61,6 +63,7 @@ class PromptStage(WholeStage):
     span: tuple[int, int] | None = None
     has_all_splits: bool = False
     snapshot: Artifact | None = None
+    resolutions: Resolutions = field(default_factory=dict, compare=False, repr=False)
 
     def identity(self) -> dict[str, Any]:
         """What decides the result: the files' content, the choice of rows, and how they are read."""
@@ -90,9 +93,15 @@ class PromptStage(WholeStage):
         taken = Counter() if taken is None else taken
         if self.snapshot is not None:
             return self._read_snapshot(self.snapshot, taken)
-        if self.span is None:
-            return read(self.source, self.writes, look, taken, has_all_splits=self.has_all_splits)
-        return self._read_span(*self.span, look, taken)
+        rows = read(
+            self.source,
+            self.writes,
+            look,
+            taken,
+            has_all_splits=self.has_all_splits,
+            resolutions=self.resolutions,
+        )
+        return rows if self.span is None else _span_of(rows, *self.span, taken)
 
     def read_with_progress(self, taken: Counter[str]) -> Iterator[Prompt | Failure]:
         """`read`, which emits the number of rows read."""
@@ -106,20 +115,6 @@ class PromptStage(WholeStage):
             yield from from_table(snapshot.shards.read(index), self.writes)
             yield from snapshot.shards.marker(index).failures
 
-    def _read_span(
-        self, start: int, stop: int, look: Look, taken: Counter[str]
-    ) -> Iterator[Prompt | Failure]:
-        """The rows before `start` are read too: a duplicate of one of them is no new prompt."""
-        index = 0
-        for row in read(self.source, self.writes, look, taken):
-            if index >= start:
-                yield row
-            elif index + isinstance(row, Prompt) == start:
-                taken.clear()
-            index += isinstance(row, Prompt)
-            if index == stop:
-                return
-
     @rare_garbage_collection()
     def run(self, context: StageContext) -> dict[str, Any]:
         """Write the shards one by one; run again, it writes those that are missing.
@@ -131,6 +126,7 @@ class PromptStage(WholeStage):
         reasons: Counter[str] = Counter()
         try:
             context.artifact.settle(self._write_shards(context, taken, reasons))
+            store_resolutions(context.artifact.folder, self.resolutions)
         except DataError:
             context.artifact.set_aside()  # nothing to go on from: it takes another file, or another reading of it
             raise
@@ -143,6 +139,7 @@ class PromptStage(WholeStage):
         is_begun = artifact.identity is not None
         size = (is_begun and artifact.shard_size) or self.shard_size
         done = artifact.shards.committed() if is_begun else set()
+        self.resolutions.update(load_resolutions(artifact.folder) if done else {})
 
         def write(shard: tuple[int, tuple[list[Prompt], list[Failure]]]) -> None:
             index, (rows, failures) = shard
@@ -159,6 +156,7 @@ class PromptStage(WholeStage):
         shards = self._shards(size, self.read_with_progress(taken), reasons)
         first = iter([next(shards)])  # a file without prompts begins nothing; an iterator lets go of the rows
         artifact.begin(context.identity, num_shards=None, shard_size=size)
+        store_resolutions(artifact.folder, self.resolutions)  # a mix's later datasets are added at the end
         return sum(1 for _ in ahead(write, enumerate(chain(first, shards)), width_of(artifact.folder)))
 
     def _shards(
@@ -173,6 +171,21 @@ class PromptStage(WholeStage):
                 yield rows, failures
         if not num_rows:
             raise no_prompts(self.source, num_failures, example)
+
+
+def _span_of(
+    rows: Iterable[Prompt | Failure], start: int, stop: int, taken: Counter[str]
+) -> Iterator[Prompt | Failure]:
+    """The rows before `start` are read too: a duplicate of one of them is no new prompt."""
+    index = 0
+    for row in rows:
+        if index >= start:
+            yield row
+        elif index + isinstance(row, Prompt) == start:
+            taken.clear()
+        index += isinstance(row, Prompt)
+        if index == stop:
+            return
 
 
 def _progress(name: str) -> Look:

@@ -38,16 +38,9 @@ class Auto:
         """Never a layout of its own."""
         return False
 
-    def choose(self, rows: Iterable[dict[str, Any]]) -> None:
-        """Choose by the columns that any of these rows fills: the first one may lack what the others have."""
-        together: dict[str, Any] = {}
-        for row in rows:
-            together |= {
-                name: value
-                for name, value in row.items()
-                if is_empty(together.get(name)) and value is not None
-            }
-        self.layout = _fitting(together)
+    def use(self, kind: str | None) -> None:
+        """Read rows with this layout. With None, the next row decides."""
+        self.layout = None if kind is None else _built(kind)
 
     def example(self, row: dict[str, Any]) -> Example:
         """The example of the layout found (see `sources.base.Layout`)."""
@@ -58,14 +51,24 @@ class Auto:
         return self.layout.example(row)
 
 
+def layout_of(rows: Iterable[dict[str, Any]]) -> str | None:
+    """The layout of the columns that any of these rows fills: the first row may lack what the others have."""
+    together: dict[str, Any] = {}
+    for row in rows:
+        together |= {
+            name: value for name, value in row.items() if is_empty(together.get(name)) and value is not None
+        }
+    return _fitting(together)
+
+
 def detect(row: dict[str, Any]) -> Layout:
     """The first layout of the registry's table, most particular first, that a row fits.
 
     Raises:
         RowError: none; the message says what to do with a well-known form, else which keys each layout wants.
     """
-    if (layout := _fitting(row)) is not None:
-        return layout
+    if (kind := _fitting(row)) is not None:
+        return _built(kind)
     if todo := _what_to_do(row):
         raise RowError(UNKNOWN_LAYOUT, f"has {', '.join(map(str, row))}, which fits no layout: {todo}")
     usual = ["prompt", "messages", "chosen", "rejected", "responses", "summaries"]
@@ -85,9 +88,13 @@ def detect(row: dict[str, Any]) -> Layout:
     )
 
 
-def _fitting(row: dict[str, Any]) -> Layout | None:
-    known = (resolve("layout", kind) for kind in FAMILIES["layout"])
-    return next((layout(layout.Config()) for layout in known if layout.fits(row)), None)
+def _fitting(row: dict[str, Any]) -> str | None:
+    return next((kind for kind in FAMILIES["layout"] if resolve("layout", kind).fits(row)), None)
+
+
+def _built(kind: str) -> Layout:
+    layout = resolve("layout", kind)
+    return layout(layout.Config())
 
 
 def _what_to_do(row: dict[str, Any]) -> str:

@@ -24,6 +24,7 @@ from rayflow.sources.columns.names import (
     standard,
 )
 from rayflow.sources.columns.paths import INDEX, MISSING, decoded, follow, steps_of, value_at
+from rayflow.sources.columns.resolution import Resolution, Resolutions
 from rayflow.sources.columns.winners import is_good
 from rayflow.sources.given import FAILED_CALL, with_ratings
 from rayflow.sources.layouts.fields import example, refuse_tools_and_images
@@ -50,22 +51,26 @@ _NOT_METADATA = ("messages", "request", "response", "reward", "reasoning")
 class LogReader(RowReader):
     """Reads the rows of `source: given`."""
 
-    def __init__(self, source: PromptSource, look: Look) -> None:
-        super().__init__(source, look, prompts_only=True)
+    def __init__(self, source: PromptSource, look: Look, resolutions: Resolutions | None = None) -> None:
+        super().__init__(source, look, prompts_only=True, resolutions=resolutions)
         self._named = NamedColumns(source, with_reward=True)
         self._scale = Scale(source.reward_values)
-        # One column for the whole source: a thumb up must not be compared with two stars.
-        self._reward_path = self._named.paths.get("reward")
-        self._has_response_column = "response" in self._named.paths
-        self._answer_column: str | None = None
+        self._reward_path: str | None = None  # a late row may be the first with a rating
 
-    def _look_ahead(self, rows: list[NamedRow]) -> None:
+    def _resolve(self, rows: list[NamedRow]) -> None:
+        resolution, paths = self._resolution, self._named.paths
         filled: dict[str, Any] = {}
         for row in rows:
             filled |= _filled(self._unnamed(row))
-        self._reward_path = self._reward_path or reward_column(filled)
-        self._has_response_column |= any(first_column(self._unnamed(row), LOGGED_RESPONSES) for row in rows)
-        self._answer_column = None if self._has_response_column else first_column(filled, _ANSWER_COLUMNS)
+        resolution.reward = self._reward_path = paths.get("reward") or reward_column(filled)
+        resolution.has_responses = "response" in paths or any(
+            first_column(self._unnamed(row), LOGGED_RESPONSES) for row in rows
+        )
+        resolution.answer = None if resolution.has_responses else first_column(filled, _ANSWER_COLUMNS)
+        resolution.roles = {path: role for row in rows for role, path in self._paths(row).items()}
+
+    def _use(self, resolution: Resolution) -> None:
+        self._resolution, self._reward_path = resolution, resolution.reward
 
     def _unnamed(self, row: NamedRow) -> dict[str, Any]:
         return {name: value for name, value in row.values.items() if row.roles.get(name) != "target"}
@@ -124,8 +129,8 @@ class LogReader(RowReader):
         turns = [] if is_open else messages_of(turns_of(values), logged=True)
         is_answered = bool(turns) and turns[-1]["role"] == "assistant"
         is_asking = bool(turns) and turns[-1]["role"] == "user"
-        if "response" not in paths and self._answer_column and self._reward_path and is_asking:
-            paths["response"] = self._answer_column
+        if "response" not in paths and self._resolution.answer and self._reward_path and is_asking:
+            paths["response"] = self._resolution.answer
             found = self._question(row, paths)
         self._look(found)
 
@@ -134,7 +139,7 @@ class LogReader(RowReader):
             cell = value_at(row.raw, paths["response"])
             items = response_items(None if cell is MISSING else cell, paths["response"])
             episodes = [episode_of(item, paths["response"]) for item in items]
-        elif not is_answered and (self._has_response_column or rates_last_turn):
+        elif not is_answered and (self._resolution.has_responses or rates_last_turn):
             raise RowError(FAILED_CALL, "has no response to its last message")
         elif rates_last_turn:
             turns, episodes = turns[:-1], [Episode(turns[-1:])]
