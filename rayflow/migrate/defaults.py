@@ -43,7 +43,7 @@ def kept_settings(config: JobConfig, stored: Mapping[str, Any]) -> Kept:
         f"{key} stays {value}, the default of the rayflow version that started {config.name}. Another value needs a "
         "new name."
         for key, value in defaults.items()
-        if not (key.endswith(".split_rule") or (is_table and key in _SILENT))
+        if not (key.endswith((".split_rule", ".guess_pairs")) or (is_table and key in _SILENT))
     ]
     texts = _stored_texts(config.model_dump(mode="json"), stored)
     notes += [

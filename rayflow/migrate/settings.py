@@ -112,6 +112,7 @@ ADDED: Table = {
         "target_list": "first",
         "require_target": False,
         "detect_columns": True,
+        "guess_pairs": True,
         "encoding": None,
         "revision": None,
         "config": None,

@@ -63,6 +63,8 @@ class PromptSource(Options):
         require_target: skip and count the rows whose `target_column` is empty, as in a partly labelled sheet.
         detect_columns: give columns a role by their usual names, such as `system` or `tools`. With false, only the
             template and the named columns reach the model.
+        guess_pairs: read columns such as `good` and `bad` as a pair, instead of failing with a proposal for
+            `columns`. A job or table that began with these guesses keeps them.
         encoding: the encoding of text files, by its Python name, such as cp1252. If unset, UTF-8, or else a guess
             from the file's bytes.
         revision: a branch, tag or commit of a Hub dataset. If unset, the current main branch. For a Delta table, a
@@ -97,7 +99,8 @@ class PromptSource(Options):
 
     # The files' content is in the fingerprint, not where they lie; of a data set on the hub, its commit.
     # The rule for splitting is not: it does nothing without a split, and a job keeps the one that it was begun with.
-    HARDWARE = frozenset({"path", "revision", "split_rule"})
+    # Nor is `guess_pairs`: without it, a job that needs the guess stops.
+    HARDWARE = frozenset({"path", "revision", "split_rule", "guess_pairs"})
 
     path: str = ""
     layout: LayoutOptions = Field(default={"kind": "auto"}, validate_default=True)
@@ -109,6 +112,7 @@ class PromptSource(Options):
     target_list: Literal["first", "all"] = "first"
     require_target: bool = False
     detect_columns: bool = True
+    guess_pairs: bool = False
     encoding: str | None = None
     revision: str | None = Field(default=None, coerce_numbers_to_str=True)
     config: str | None = None

@@ -244,6 +244,7 @@ def _parts(source: PromptSource) -> list[PromptSource]:
             target_list="all" if source.target_list == "all" else part.target_list,
             require_target=part.require_target or source.require_target,
             detect_columns=part.detect_columns and source.detect_columns,
+            guess_pairs=part.guess_pairs or source.guess_pairs,
             reward_column=source.reward_column if part.reward_column is None else part.reward_column,
         )
         for part, task in zip(source.mix, tasks, strict=True)

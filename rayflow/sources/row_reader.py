@@ -17,7 +17,7 @@ from rayflow.core.ids import prompt_id
 from rayflow.core.options import build
 from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Example, Failure, Prompt
-from rayflow.errors import DataError, RayflowError
+from rayflow.errors import ConfigError, DataError, RayflowError
 from rayflow.redaction import hide
 from rayflow.sources import limits
 from rayflow.sources.annotations import AnnotatedTask, annotated_tasks, task_data
@@ -40,6 +40,7 @@ from rayflow.sources.columns.named import NamedColumns, NamedRow
 from rayflow.sources.columns.names import IMAGES, TOOLS_AND_IMAGES, is_empty
 from rayflow.sources.columns.paths import MISSING, columns_line, value_at
 from rayflow.sources.columns.resolution import Resolution, Resolutions
+from rayflow.sources.columns.winners import Verdicts
 from rayflow.sources.dedup import (
     normalized,
 )
@@ -115,7 +116,7 @@ class RowReader:
         self._is_columnar = False
         is_plain = type(self) is RowReader and prompts_only and look is ignore and PlainRows.fits(source)
         self._plain = PlainRows(source) if is_plain else None
-        self._resolution = Resolution()
+        self._resolution = Resolution(verdicts=Verdicts(guess_pairs=source.guess_pairs))
         self._labelled = labelled
         self._labels: list[str] = []  # columns of the last row that called its answer good or bad
         self._roles: dict[str, str] | None = None  # what the columns of the last row were read as
@@ -186,7 +187,7 @@ class RowReader:
 
     def _resolution_key(self) -> str:
         """The dataset's name. A mix may list one file twice, with other settings."""
-        reader = [type(self) is RowReader, self._prompts_only]
+        reader = [type(self) is RowReader, self._prompts_only, self._source.guess_pairs]
         return f"{self._source.name}#{fingerprint({'source': self._source.identity(), 'reader': reader})}"
 
     def _rows(self) -> Iterator[_Row]:
@@ -226,10 +227,28 @@ class RowReader:
         plain = partial(read_published, chat=self._source.chat, verdicts=self._resolution.verdicts)
         template = self._source.prompt_template
         found = plain(values) if template is None else read_templated(values, template, plain, row.raw)
+        if found.columns.proposed:
+            self._check_pair_is_not_needed(found)
         row.restore(found.columns)
         if "target" in self._named.paths:
             found.values["target"] = self._target(row.raw).strip() or None
         return found
+
+    def _check_pair_is_not_needed(self, found: Canonical) -> None:
+        """A failed row would not do: a mix would lose all pairs of one dataset, and go on with the others.
+
+        Raises:
+            ConfigError: the row's responses are wanted, or its prompt is inside them.
+        """
+        is_asked = has(found.values, "prompt") or has(found.values, "messages")
+        if is_asked and (self._prompts_only or self._of_one):
+            return
+        proposed = found.columns.proposed
+        raise ConfigError(
+            f"{self._source.name} seems to have preference pairs in {' and '.join(map(repr, proposed.values()))}. If "
+            f"so, set {columns_line(**{**self._source.columns, **proposed})} next to path. If not, set detect_columns: "
+            "false, and name the columns that are to be read."
+        )
 
     def _target(self, row: dict[str, Any]) -> str:
         target = cell_value(self._named.paths["target"], row)
@@ -346,7 +365,7 @@ class RowReader:
             raise RowError(
                 EMPTY_PROMPT,
                 f"has no recognized prompt column: if '{names[0]}' is the prompt, set "
-                f"{columns_line('prompt', names[0])} next to path",
+                f"{columns_line(prompt=names[0])} next to path",
             )
         made = preference_of_turns(values) if of_turns else self._layout.example(values)
         if self._of_one and made.pairs and "responses" not in values:

@@ -15,7 +15,7 @@ import yaml
 
 import rayflow
 from rayflow.config import RunConfig, load_config
-from rayflow.errors import ArtifactError
+from rayflow.errors import ArtifactError, ConfigError
 from rayflow.migrate.door import migrate
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.run_dir import stored_config
@@ -138,6 +138,29 @@ def test_a_table_keeps_its_rule_for_splitting_night_after_night(job):
         {each for each in questions if in_range((0, 0.5), key(each))} for key in (str, str.lower)
     )
     assert {row["messages"][0]["content"] for row in rows("job")} == exact != normalized
+
+
+@pytest.mark.parametrize("is_mix", [False, True])
+def test_a_table_keeps_its_guessed_pairs_night_after_night(job, is_mix):
+    for day in DAYS:
+        pairs = ({"question": f"What is {day} number {i}?", "good": "7", "bad": "8"} for i in range(12))
+        Path(f"{day}.jsonl").write_text("".join(json.dumps(row) + "\n" for row in pairs))
+
+    def table(**source):
+        train = {"path": "{date}.jsonl", **source}
+        prompts = {"train": [train] if is_mix else train, "evaluation_fraction": 0.2}
+        settings = {key: job[key] for key in ("name", "model", "sample", "reward", "train", "compute")}
+        return nightly(settings) | {"source": "direct", "prompts": prompts}
+
+    with pytest.raises(ConfigError, match="seems to have preference pairs"):
+        rayflow.refresh(table(), date=DAYS[0], quiet=True)
+    rayflow.refresh(table(guess_pairs=True), date=DAYS[0], quiet=True)
+    for path in Path("runs").rglob("config.yaml"):
+        path.write_text(re.sub(r"(?m)^ *guess_pairs: \w+\n", "", path.read_text()))
+    for day in DAYS[1:]:
+        rayflow.refresh(table(), date=day, quiet=True)
+    assert {row["messages"][0]["content"].split()[2] for row in rows("job")} == set(DAYS)
+    assert all(row["responses"] == ["7", "8"] for row in rows("job"))
 
 
 def test_a_table_reads_a_new_workbook_as_excel_shows_it(job):

@@ -541,6 +541,28 @@ def _check_learned(config: RunConfig, method: Method) -> None:
             f"source: direct with loss '{loss.kind}' trains on the dataset's {missing}s, and no row of {path} "
             f"has a {missing}. Give prompts.train.path rows with {keys}, or set source: sampled.{naming}"
         )
+    if paired and _stored_stage(config.root, config.prompts.train, method.given) is None:
+        _check_mixed_pairs(config.prompts.train)
+
+
+def _check_mixed_pairs(source: PromptSource) -> None:
+    """Refuse a mix with a dataset whose usable rows have no pair: the others would train without it.
+
+    Raises:
+        ConfigError: with the dataset's unread columns.
+    """
+    for part in datasets_of(source) if source.mix else ():
+        seen, whole = Survey(), part.model_copy(update={"hash_range": None, "without": ()})
+        for row in read(whole, Example, seen.look):
+            seen.add(row)
+            if seen.num_pairs:
+                break
+        if seen.num_usable and not seen.num_pairs:
+            unread = f" Its unread columns: {', '.join(seen.unread)}." if seen.unread else ""
+            raise ConfigError(
+                f"source: direct trains on pairs, and no row of {part.name} has a pair. Set {PAIR_LINE} next to its "
+                f"path, or remove it from the mix.{unread}"
+            )
 
 
 def _check_scored(config: RunConfig, method: Method) -> None:

@@ -23,6 +23,7 @@ from rayflow.sources.columns.names import (
     ANSWER_SCORE,
     ANSWER_TEXT,
     ANSWERS,
+    PAIR_NAMES,
     RANKS,
     REFERENCES,
     SCORES,
@@ -58,8 +59,11 @@ def put_answers(columns: Columns, verdicts: Verdicts) -> RowError | None:
     if beside and chosen is not None and names_one(columns.given[chosen], list(beside)):
         rejected = None  # a winner and a loser by their names
     if rejected is not None and (chosen or not (beside or standard(rejected) in _BESIDE_A_GOOD_ONE)):
-        _put_pair(columns)
-        return None
+        if not verdicts.guess_pairs:
+            columns.proposed = _unnamed(columns, chosen, rejected)
+        if not columns.proposed:
+            _put_pair(columns)
+            return None
     try:
         if beside:
             _put_compared(columns, beside, verdicts)
@@ -70,13 +74,29 @@ def put_answers(columns: Columns, verdicts: Verdicts) -> RowError | None:
     return None
 
 
+def _unnamed(columns: Columns, chosen: str | None, rejected: str) -> dict[str, str]:
+    """By role, the columns of a pair whose names no documented format has."""
+    target = None if chosen else _chosen_target(columns)
+    pair = {"chosen": chosen or target, "rejected": rejected}
+    if target is not None and standard(target) == "response":  # ms-swift has it next to `rejected_response`
+        del pair["chosen"]
+    return {role: name for role, name in pair.items() if name and standard(name) not in PAIR_NAMES[role]}
+
+
+def _chosen_target(columns: Columns) -> str | None:
+    """The target that is the chosen response of a row with only a rejected one; a conversation ends with its own."""
+    if columns.name_of("messages", conversation) is not None:
+        return None
+    name = columns.name_of("target", lambda value: isinstance(value, str))
+    return None if name in REFERENCES else name
+
+
 def _put_pair(columns: Columns) -> None:
     """A chosen and a rejected answer, or several of them."""
     rejected = columns.take("rejected", _is_answer)
     chosen = columns.take("chosen", _is_answer)
-    if chosen is None and columns.name_of("messages", conversation) is None:  # a conversation ends with it
-        output = columns.name_of("target", lambda value: isinstance(value, str))
-        chosen = None if output is None or output in REFERENCES else columns.take_column(output, "chosen")
+    if chosen is None and (target := _chosen_target(columns)) is not None:
+        chosen = columns.take_column(target, "chosen")
     for key, answer in (("chosen", chosen), ("rejected", rejected)):
         if answer is None:
             continue

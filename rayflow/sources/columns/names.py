@@ -22,6 +22,26 @@ def _with_what(*words: str) -> tuple[str, ...]:
     return tuple(name for word in words for what in _WHAT for name in (f"{word}_{what}", f"{what}_{word}"))
 
 
+PAIR_NAMES = {
+    "chosen": ("chosen", "chosen_response", "chosen_messages", "preferred_output", "response_j"),
+    "rejected": ("rejected", "rejected_response", "rejected_messages", "non_preferred_output", "response_k"),
+}
+"""The names of TRL, axolotl, ms-swift, OpenAI and Stack Exchange. Only these are read as a pair without a setting."""
+
+# An error proposes these for `columns`. They may mean something else, as `positive` and `negative` do in reviews.
+_PROPOSED_CHOSEN = (
+    *("preferred", "accepted", "good", "win", "winner", "positive", "y_w"),
+    *("chosen_conversations", "conversations_chosen", "chosen_conversation", "conversation_chosen"),
+    *_with_what("chosen", "preferred", "accepted", "better", "best", "good", "winning", "positive", "w"),
+)
+_PROPOSED_REJECTED = (
+    *("dispreferred", "non_preferred", "bad", "lose", "loser", "negative", "y_l"),
+    *("rejected_conversations", "conversations_rejected", "rejected_conversation", "conversation_rejected"),
+    *_with_what(
+        "rejected", "non_preferred", "dispreferred", "worse", "worst", "bad", "losing", "negative", "l"
+    ),
+)
+
 KNOWN: dict[str, tuple[str, ...]] = {
     # What is asked. `prompt` as text is taken as it stands; a `question` is what a user says to an assistant.
     "prompt": ("prompt",),
@@ -44,30 +64,8 @@ KNOWN: dict[str, tuple[str, ...]] = {
         *("generation", "assistant", "targets", "target_text", "output_text", "ideal", "best_answer"),
         *("answer_key", "answerkey", "answers"),
     ),
-    "chosen": (
-        *("chosen", "preferred", "accepted", "good", "win", "winner", "positive", "y_w", "response_j"),
-        *("chosen_conversations", "conversations_chosen", "chosen_conversation", "conversation_chosen"),
-        *_with_what("chosen", "preferred", "accepted", "better", "best", "good", "winning", "positive", "w"),
-    ),
-    "rejected": (
-        *(
-            "rejected",
-            "dispreferred",
-            "non_preferred",
-            "bad",
-            "lose",
-            "loser",
-            "negative",
-            "y_l",
-            "response_k",
-        ),
-        *("rejected_conversations", "conversations_rejected", "rejected_conversation"),
-        "conversation_rejected",
-        *_with_what(
-            "rejected", "non_preferred", "dispreferred", "worse", "worst", "bad", "losing", "negative"
-        ),
-        *_with_what("l"),
-    ),
+    "chosen": (*PAIR_NAMES["chosen"], *_PROPOSED_CHOSEN),
+    "rejected": (*PAIR_NAMES["rejected"], *_PROPOSED_REJECTED),
     "responses": (*("responses", "generations", "completions", "answers", "candidates", "outputs"),),
     # What is said of the answers.
     "scores": ("scores", "ratings", "rewards", "rating"),
@@ -291,7 +289,10 @@ def by_role(names: tuple[str, ...]) -> Mapping[str, tuple[str, ...]]:
         names, key=lambda name: name != standard(name)
     ):  # a name as the lists have it comes first
         known.setdefault(standard(name), name)
-    return {role: tuple(known[each] for each in called if each in known) for role, called in KNOWN.items()}
+    return {
+        role: tuple(known[each] for each in dict.fromkeys(called) if each in known)
+        for role, called in KNOWN.items()
+    }
 
 
 @lru_cache(maxsize=4096)
@@ -331,6 +332,7 @@ class Columns:
         values: the row as it becomes.
         read: the columns that were taken, each with its role.
         turn_keys: further keys of turns that are read.
+        proposed: by role, the columns that look like a pair and are not read as one until `columns` names them.
     """
 
     def __init__(self, row: dict[str, Any]) -> None:
@@ -340,6 +342,7 @@ class Columns:
         self.values = dict(row)
         self.read: dict[str, str] = {}
         self.turn_keys: tuple[str, ...] = ()
+        self.proposed: dict[str, str] = {}
         self._roles = by_role(tuple(self.given))
 
     def with_roles(self, roles: Mapping[str, str]) -> Columns:

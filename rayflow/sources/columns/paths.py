@@ -23,9 +23,10 @@ def steps_of(path: str) -> Steps:
     return tuple(re.sub(r"\[(-?\d+)\]", r".\1", path).split("."))
 
 
-def columns_line(role: str, column: str) -> str:
-    """The YAML that gives a column a role, for a message to propose."""
-    return f"columns: {{{role}: {json.dumps(column, ensure_ascii=False)}}}"
+def columns_line(**columns: str) -> str:
+    """The YAML that gives columns their roles, for a message to propose."""
+    entries = (f"{role}: {json.dumps(column, ensure_ascii=False)}" for role, column in columns.items())
+    return f"columns: {{{', '.join(entries)}}}"
 
 
 def decoded(value: Any) -> Any:

@@ -121,11 +121,13 @@ class Verdicts:
         numbers: of each such column.
         ranked: columns with two texts in every row, the better one first.
         classes: columns called `label` that say of some row what is neither good nor bad.
+        guess_pairs: the source's setting.
     """
 
     numbers: dict[str, _Numbers] = field(default_factory=dict)
     ranked: frozenset[str] = frozenset()
     classes: set[str] = field(default_factory=set)
+    guess_pairs: bool = False
 
     def look(self, rows: Sequence[Mapping[str, Any]]) -> None:
         """Note what the first rows hold."""

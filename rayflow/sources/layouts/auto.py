@@ -83,7 +83,7 @@ def detect(row: dict[str, Any]) -> Layout:
     raise RowError(
         UNKNOWN_LAYOUT,
         f"has {', '.join(map(str, row))}, and none of them is known as a prompt. Name the prompt's column next to "
-        f"path, such as {columns_line('prompt', longest)}. Or build the user's message from several columns: "
+        f"path, such as {columns_line(prompt=longest)}. Or build the user's message from several columns: "
         f'set prompt_template next to path, such as "Classify: {{{longest}}}"',
     )
 

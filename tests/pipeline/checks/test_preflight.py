@@ -229,6 +229,21 @@ def test_data_must_bring_what_is_learned_from(
     check(settings, **changes)
 
 
+@pytest.mark.parametrize(("better", "worse"), [("good", "bad"), ("polite", "rude")])
+def test_no_dataset_of_a_mix_loses_its_pairs(
+    settings: dict, prompt_file: Path, better: str, worse: str
+) -> None:
+    other = prompt_file.with_name("other.jsonl")
+    prompt_file.write_text(json.dumps({"prompt": "Why?", "chosen": "Yes.", "rejected": "No."}) + "\n")
+    other.write_text(json.dumps({"prompt": "How?", better: "Gladly.", worse: "Never."}) + "\n")
+    changes = {"source": "direct", "select": None, "pair": None, "train": {"loss": "sigmoid_norm"}}
+    mix = [{"path": str(prompt_file)}, {"path": str(other)}]
+    with pytest.raises(ConfigError, match=rf"other\.jsonl.*columns: {{chosen: .*{worse}"):
+        check(settings, prompts={"train": mix}, **changes)
+    mix[1] |= {"columns": {"chosen": better, "rejected": worse}}
+    check(settings, prompts={"train": mix}, **changes)
+
+
 @pytest.mark.parametrize("ensemble", [False, True])
 def test_a_reward_model_is_known_by_its_configuration(settings: dict, tmp_path: Path, ensemble: bool) -> None:
     folder = tmp_path / "reward"

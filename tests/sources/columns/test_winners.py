@@ -9,7 +9,8 @@ import pytest
 import yaml
 
 from rayflow.config import PromptSource
-from rayflow.core.rows import Example
+from rayflow.core.rows import Example, Prompt
+from rayflow.errors import ConfigError
 from rayflow.sources.read import read
 from tests.sources.columns.test_canonical import ASKED, BLUE, RIPE, made
 
@@ -211,8 +212,7 @@ def test_an_error_proposes_a_columns_line_that_reads_the_file(tmp_path: Path) ->
         assert named.messages == (USER,)
 
 
-PAIRS = {
-    "LLaMA-Factory's earlier form": {"instruction": ASKED, "input": "", "output": [RIPE, BLUE]},
+PROPOSED_PAIRS = {
     "completion": {"question": ASKED, "completion": RIPE, "rejected": BLUE},
     "torchtune": {
         "chosen_conversations": [USER, {"role": "assistant", "content": RIPE}],
@@ -221,6 +221,40 @@ PAIRS = {
     "accepted": {"question": ASKED, "accepted": RIPE, "rejected": BLUE},
     "good and bad": {"question": ASKED, "good": RIPE, "bad": BLUE},
     "w and l": {"question": ASKED, "response_w": RIPE, "response_l": BLUE},
+    "the last turn": {"messages": [USER, {"role": "assistant", "content": RIPE}], "bad_response": BLUE},
+}
+
+
+@pytest.mark.parametrize("row", PROPOSED_PAIRS.values(), ids=PROPOSED_PAIRS)
+def test_an_undocumented_pair_stops_with_the_line_that_reads_it(tmp_path: Path, row: dict) -> None:
+    with pytest.raises(ConfigError, match="seems to have preference pairs") as error:
+        made(tmp_path, row)
+    line = re.search(r"columns: \{.*?\}", str(error.value))
+    assert line is not None
+    (named,), (guessed,) = (
+        made(tmp_path, row, **yaml.safe_load(line[0])),
+        made(tmp_path, row, guess_pairs=True),
+    )
+    assert preferred(named) == (RIPE, BLUE) and named.messages == (USER,)
+    assert named.prompt_id == guessed.prompt_id and preferred(guessed) == (RIPE, BLUE)
+
+
+def test_an_undocumented_pair_stops_also_after_the_first_rows(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("rayflow.sources.row_reader.FIRST_ROWS", 1)
+    with pytest.raises(ConfigError, match='columns: {chosen: "good", rejected: "bad"}'):
+        made(tmp_path, {"question": ASKED, "chosen": RIPE, "rejected": BLUE}, PROPOSED_PAIRS["good and bad"])
+
+
+def test_columns_that_only_look_like_a_pair_reach_the_reward(tmp_path: Path) -> None:
+    row = {"question": ASKED, "answer": RIPE, "positive": "ripe", "negative": "raw"}
+    (prompt,) = made(tmp_path, row, record=Prompt)
+    (example,) = made(tmp_path, row, detect_columns=False, target_column="answer")
+    assert prompt.target == example.target == RIPE
+    assert prompt.columns["positive"] == example.columns["positive"] == "ripe"
+
+
+PAIRS = {
+    "LLaMA-Factory's earlier form": {"instruction": ASKED, "input": "", "output": [RIPE, BLUE]},
     "objects": {
         "question": ASKED,
         "chosen": {"text": RIPE, "score": 4},
