@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+import tenacity
+
 from rayflow.notifications.options import CommandOptions, NotifyOptions, WebhookOptions
 from rayflow.notifications.slack import slack_message
 from rayflow.notifications.transports import THREAD_PREFIX, DeliveryError, request, run_command
@@ -70,21 +72,25 @@ def deliver(attempts: Mapping[str, Attempt], seconds: float, max_retries: int) -
 
 
 def _retried(attempt: Attempt, delivery: Delivery, deadline: float, max_retries: int) -> None:
-    while True:
+    def once() -> float | None:
+        """The seconds that the receiver wants before a retry; None if there is to be none."""
         delivery.attempts += 1
         try:
             attempt(max(0.01, deadline - time.monotonic()))
         except DeliveryError as error:
             delivery.error = str(error)
-            if error.retry_after is None or delivery.attempts > max_retries:
-                return
-            wait = max(error.retry_after, BACKOFF_S * 2 ** (delivery.attempts - 1))
-            if time.monotonic() + wait >= deadline:
-                return
-            time.sleep(wait)
+            return error.retry_after
         except Exception as error:  # its text may hold the URL
             delivery.error = f"unexpected {type(error).__name__}"
-            return
         else:
             delivery.error = None
-            return
+        return None
+
+    backoff = tenacity.wait_exponential(BACKOFF_S)
+    tenacity.Retrying(
+        retry=tenacity.retry_if_result(lambda retry_after: retry_after is not None),
+        wait=lambda state: max(backoff(state), state.outcome.result() if state.outcome else 0.0),
+        stop=tenacity.stop_after_attempt(max_retries + 1)
+        | tenacity.stop_before_delay(deadline - time.monotonic()),
+        retry_error_callback=lambda state: None,  # `delivery` has the error
+    )(once)

@@ -16,6 +16,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from types import FrameType
 
+import tenacity
+
 from rayflow.errors import ArtifactError
 from rayflow.schedule.ledger import BUSY, Ledger, Lock, Run, Schedule
 
@@ -24,7 +26,7 @@ EXIT_NOT_STARTED = 127
 _KILLED = {128 + number for number in (signal.SIGKILL, signal.SIGTERM, signal.SIGINT)}
 MAX_BUSY = 36
 """So often a run is started that finds another process at it: with the wait of `server.take`, for six hours."""
-_RETRY_S = (1, 5, 10, 30, 60, 60, 60)
+_RETRY_S = 240
 
 
 def start(ledger: Ledger, run: Run, lock: Lock) -> subprocess.Popen[bytes]:
@@ -125,13 +127,17 @@ class Attempt:
 
     def _write(self, **values: object) -> None:
         """Into the ledger. A full disk is waited for, under the lock; what is never written down is "lost"."""
-        for wait in _RETRY_S:
-            try:
-                self.ledger.set_run(self.run.id, **values)
-                return
-            except sqlite3.OperationalError as error:
-                _say(f"the schedule database cannot be written ({error}); retrying")
-                time.sleep(wait)
+        tenacity.Retrying(
+            retry=tenacity.retry_if_exception_type(sqlite3.OperationalError),
+            wait=tenacity.wait_exponential(max=60),
+            stop=tenacity.stop_after_delay(_RETRY_S),
+            before_sleep=_say_retry,
+            retry_error_callback=lambda state: None,
+        )(self.ledger.set_run, self.run.id, **values)
+
+
+def _say_retry(state: tenacity.RetryCallState) -> None:
+    _say(f"the schedule database cannot be written ({state.outcome and state.outcome.exception()}); retrying")
 
 
 def command_line(schedule: Schedule, date: str) -> list[str]:

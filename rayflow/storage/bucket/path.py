@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import io
 import re
-import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
@@ -237,21 +236,33 @@ class Bucket:
         Returns:
             The new version; None where another writer was first.
         """
-        for attempt in range(8):
-            with contextlib.suppress(RefusedError, FileNotFoundError):
-                return _version(self._ask(lambda store: store.put(self.key, data, mode=before or "create")))
-            try:
-                stored, version = self.read_version()
-            except FileNotFoundError:
-                stored, version = None, None
-            if stored == data:
-                return version
-            if version != before:
-                return None
-            time.sleep(0.05 * 2**attempt)
-        raise BucketError(
-            f"{self} cannot be written: the store rejects conditional writes even when their condition is met."
+        import tenacity  # every command imports this module
+
+        retrying = tenacity.Retrying(
+            retry=tenacity.retry_if_exception_type(RefusedError),
+            wait=tenacity.wait_exponential(0.05),
+            stop=tenacity.stop_after_attempt(8),
         )
+        try:
+            return retrying(self._swap_once, data, before)
+        except tenacity.RetryError:
+            raise BucketError(
+                f"{self} cannot be written: the store rejects conditional writes even when their condition is met."
+            ) from None
+
+    def _swap_once(self, data: bytes, before: Version | None) -> Version | None:
+        """Raises `RefusedError` where the write was refused although nobody has changed the object."""
+        with contextlib.suppress(RefusedError, FileNotFoundError):
+            return _version(self._ask(lambda store: store.put(self.key, data, mode=before or "create")))
+        try:
+            stored, version = self.read_version()
+        except FileNotFoundError:
+            stored, version = None, None
+        if stored == data:
+            return version
+        if version == before:
+            raise RefusedError(str(self))
+        return None
 
     def unlink(self, missing_ok: bool = True) -> None:
         """That nothing is there is never an error: S3 does not tell it."""
