@@ -244,9 +244,10 @@ class RowReader:
         if is_asked and (self._prompts_only or self._of_one):
             return
         proposed = found.columns.proposed
+        named = {str(role): path for role, path in self._source.columns.items()}
         raise ConfigError(
             f"{self._source.name} seems to have preference pairs in {' and '.join(map(repr, proposed.values()))}. If "
-            f"so, set {columns_line(**{**self._source.columns, **proposed})} next to path. If not, set detect_columns: "
+            f"so, set {columns_line(**named | proposed)} next to path. If not, set detect_columns: "
             "false, and name the columns that are to be read."
         )
 
