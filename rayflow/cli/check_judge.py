@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
-from rayflow.cli.options import AsJson, Flag, Overrides, PlaceOption, console, json_stdout
+from rayflow.cli.options import AsJson, Flag, Overrides, PlaceOption, json_stdout
 
 
 def check_judge(
@@ -58,9 +58,7 @@ def check_judge(
         settings = load_settings(
             pairs, judge=judge, reward=reward, config=config, pairwise=pairwise, overrides=set_ or []
         )
-        found = command.check_judge(
-            settings, console, limit=limit, by=by, output=output, force=force, dry_run=dry_run
-        )
+        found = command.check_judge(settings, limit=limit, by=by, output=output, force=force, dry_run=dry_run)
         emit(found)
     if not dry_run and found["accuracy"] is None:
         raise typer.Exit(1)

@@ -133,16 +133,6 @@ def import_(
     ] = None,
 ) -> None:
     """Aggregate the ratings, compare the reward with them, and write them as preference pairs."""
-    from rayflow.storage.files import read_json
     from rayflow.tools.human.answers import import_human
-    from rayflow.tools.human.page import lead, print_human
 
-    result, page = import_human(folder, answers or [])
-    print_human(result, console)
-    console.print(f"\n{verbatim(lead(result))}")
-    feedback = read_json(folder / "summary.json")["feedback"]
-    for sentence in feedback["sentences"]:
-        console.print(verbatim(sentence), soft_wrap=True, highlight=False)
-    for warning in feedback["warnings"]:
-        console.print(f"[yellow]Warning:[/] {verbatim(warning)}", soft_wrap=True, highlight=False)
-    console.print(f"[bold]Report:[/] {verbatim(page)}", soft_wrap=True)
+    import_human(folder, answers or [])

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from rayflow.cli.lineage import lineage
 from rayflow.cli.options import LOOK, AsJson, Flag, Overrides, PlaceArgument, PlaceOption, RunFolder, console
 from rayflow.cli.view import view
 from rayflow.core.events import emit_all
@@ -100,9 +101,11 @@ def diagnose(
     Loads no model. For a verifier, it shows pass@k and the gain from more candidates. With `by_task`, it shows each
     task separately.
     """
-    from rayflow.tools.diagnose.read import diagnose
+    from rayflow.tools.diagnose.command import diagnose
 
-    diagnose(run_folder, console, beta or (), num_accepted, kl_budget, output)
+    with console.status("Reading the scores"):
+        findings = diagnose(run_folder, beta or (), num_accepted, kl_budget, output)
+    emit_all(findings)
 
 
 def show(config: Subject, set_: Overrides = None) -> None:
@@ -172,97 +175,6 @@ def _cluster(address: str) -> list[Finding]:
         return [Finding("error", "cluster", str(error), "Fix this, then run `rayflow doctor` again.")]
     warnings = [Finding("error", "cluster", text) for text in warnings_for(server.address)]
     return warnings or [Finding("ok", "cluster", f"{server.address} answers")]
-
-
-def lineage(
-    folder: Annotated[
-        Any,
-        PlaceArgument(
-            metavar="JOB_DIR",
-            help="The directory of a run, or of a refresh for its table.",
-            show_default=False,
-        ),
-    ],
-    row: Annotated[
-        str, typer.Argument(metavar="ID", help="PROMPT, PROMPT/3 for a candidate, 'PROMPT/3>5' for a pair.")
-    ],
-    version: Annotated[
-        int | None,
-        typer.Option(metavar="N", help="The version of a preference table. Default: the promoted version."),
-    ] = None,
-    as_json: AsJson = False,
-) -> None:
-    """Show where a row came from: its policy, reward, seed and settings, with log-probabilities and rewards."""
-    from rayflow.errors import ConfigError
-    from rayflow.refresh.folder import RefreshFolder
-    from rayflow.tools.lineage import lineage_lines, trace, trace_row
-
-    if RefreshFolder.is_one(folder):
-        found = trace_row(folder, version, row)
-    elif version is not None:
-        raise ConfigError(f"--version: {folder} is not a preference table, so it has no versions.")
-    else:
-        found = trace(folder, row)
-    if as_json:
-        typer.echo(json.dumps(found, indent=2, ensure_ascii=False))
-        return
-    whole = "/" not in row  # a prompt with all its responses, each of which would take ten lines
-    sides = found.get("held_out") or {}
-    short = {"candidates": {}, "held_out": {"verdicts": sides.get("verdicts", {})}}
-    for line in lineage_lines(found | short if whole else found):
-        typer.echo(line)
-    if whole and (found["candidates"] or not sides):
-        _print_candidates(found["candidates"], row)
-    if whole and sides:
-        _print_sides(sides, row)
-
-
-def _print_candidates(candidates: dict[str, dict[str, Any]], prompt: str) -> None:
-    """All candidates of a prompt, a line each."""
-    _print_responses("candidate", candidates, accepted=True)
-    console.print(
-        f"accepted: the order of acceptance. To see one candidate in full: {prompt}/{next(iter(candidates), 0)}",
-        markup=False,
-        soft_wrap=True,
-    )
-
-
-def _print_sides(sides: dict[str, Any], prompt: str) -> None:
-    """What both policies answered to a held-out prompt, a line each."""
-    for side in ("policy", "baseline"):
-        _print_responses(side, sides[side], accepted=False)
-    console.print(
-        f"Held out: these were not trained on. To see one response of each side in full: {prompt}/0",
-        markup=False,
-        soft_wrap=True,
-    )
-
-
-def _print_responses(heading: str, found: dict[str, dict[str, Any]], accepted: bool) -> None:
-    from rich.table import Table
-    from rich.text import Text
-
-    from rayflow.core import formatting as words
-
-    table = Table(box=None, pad_edge=False)
-    for title in (heading, "reward", "tokens", *(("accepted",) if accepted else ()), "response"):
-        # In a narrow terminal the text gives way, not the numbers.
-        table.add_column(
-            title, justify="left" if title == "response" else "right", no_wrap=title != "response"
-        )
-    for index, each in found.items():
-        text = "".join(sign if sign.isprintable() else " " for sign in each.get("response", ""))
-        place = "" if each.get("accepted_as") is None else f"{each['accepted_as'] + 1}."
-        reward, tokens = words.reward(each.get("reward")), str(each.get("num_tokens", ""))
-        table.add_row(
-            index,
-            reward,
-            tokens,
-            *((place,) if accepted else ()),
-            Text(text[:60], no_wrap=True, overflow="ellipsis"),
-        )
-    console.print()
-    console.print(table)
 
 
 def verify(

@@ -22,7 +22,6 @@ from rayflow.cli.options import (
     RetryFailed,
     RunFolder,
     Until,
-    console,
     job_command,
 )
 
@@ -117,7 +116,7 @@ def export(
     """Export the preference pairs, for TRL and other trainers."""
     from rayflow.tools.export import export
 
-    export(run_folder, format, output, console)
+    export(run_folder, format, output)
 
 
 def merge(
@@ -144,7 +143,7 @@ def merge(
     """Merge a run's LoRA adapter into its base model, and report how much of the update is lost to rounding."""
     from rayflow.tools.merge import merge
 
-    merge(run_folder, output, dtype, tolerance, console)
+    merge(run_folder, output, dtype, tolerance)
 
 
 def publish(
@@ -192,4 +191,4 @@ def publish(
     from rayflow.tools.publish.contents import Wishes
     from rayflow.tools.publish.send import publish
 
-    publish(folder, repo, Wishes(preferences, version, license, base_model, model), console, public, dry_run)
+    publish(folder, repo, Wishes(preferences, version, license, base_model, model), public, dry_run)

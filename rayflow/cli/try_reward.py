@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from typing import Annotated
 
 import typer
-from rich.console import Console
 
 from rayflow.cli.check_judge import check_judge
-from rayflow.cli.options import LOOK, AsJson, Overrides, console
+from rayflow.cli.options import LOOK, AsJson, Overrides, json_stdout
+from rayflow.core.events import emit_all
 
 
 def register(app: typer.Typer) -> None:
@@ -53,16 +52,15 @@ def try_reward(
     Also measures the time per prompt. With a data file, --set takes reward.NAME and data.NAME, such as
     data.split=test. Exits with 1 if it finds a problem.
     """
-    from rayflow.tools.try_reward.output import as_dict, print_trial
+    from rayflow.tools.try_reward.output import as_dict, trial_findings
     from rayflow.tools.try_reward.subject import load_subject
     from rayflow.tools.try_reward.trial import run_trial
 
-    subject = load_subject(path, reward, set_ or [])
-    progress = Console(stderr=True, highlight=False)
-    trial = run_trial(subject, limit, candidates or subject.num_candidates, progress)
-    if as_json:
-        print(json.dumps(as_dict(trial, tolerance), indent=2))
-    else:
-        print_trial(trial, tolerance, console)
+    with json_stdout(as_json) as print_json:
+        subject = load_subject(path, reward, set_ or [])
+        trial = run_trial(subject, limit, candidates or subject.num_candidates)
+        print_json(as_dict(trial, tolerance))
+    if not as_json:
+        emit_all(trial_findings(trial, tolerance))
     if trial.problems(tolerance):
         raise typer.Exit(1)

@@ -30,7 +30,7 @@ class Notice(Event):
     """
 
     text: str
-    kind: Literal["info", "paragraph", "heading", "success", "warning"] = "info"
+    kind: Literal["info", "paragraph", "heading", "success", "warning", "error"] = "info"
     label: str = ""
 
 

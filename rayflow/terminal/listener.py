@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from rayflow.terminal.listing import StageListing
     from rayflow.terminal.progress import ProgressDisplay
 
-_STYLES = {"heading": "bold", "success": "green", "warning": "yellow"}
+_STYLES = {"heading": "bold", "success": "green", "warning": "yellow", "error": "red"}
 
 
 def printing_to(console: Console, by_part: bool = False) -> AbstractContextManager[None]:

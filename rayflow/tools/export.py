@@ -9,11 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pyarrow.parquet as pq
-from rich.console import Console
 
 from rayflow.config import RunConfig
-from rayflow.core.events import inform
-from rayflow.core.formatting import verbatim
+from rayflow.core.events import Notice, emit, inform
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions
 from rayflow.pipeline.plans.stored import open_plan
@@ -29,7 +27,7 @@ from rayflow.storage.files import replacing
 from rayflow.storage.paths import Place
 
 
-def export(folder: Place, format: str, output: Place | None, console: Console) -> None:
+def export(folder: Place, format: str, output: Place | None) -> None:
     """Write the pairs of a run to one file.
 
     Raises:
@@ -45,12 +43,13 @@ def export(folder: Place, format: str, output: Place | None, console: Console) -
     assert isinstance(plan.config, RunConfig)
     output = output or folder / "preferences.jsonl"
     total, cut = write_trl(plan.artifacts, output, plan.config.chat)
-    console.print(f"{total:,} pairs -> {verbatim(output)}", soft_wrap=True)
+    inform(f"{total:,} pairs -> {output}")
     if cut:
-        console.print(
+        text = (
             f"{cut:,} of them contain a response that was truncated at max_tokens (finish_reason 'length'). A "
             "trainer that appends EOS to every response would teach the model to stop there."
         )
+        emit(Notice(text, "paragraph"))
 
 
 def write_trl(

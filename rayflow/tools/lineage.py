@@ -1,8 +1,7 @@
 """`rayflow lineage`: which policy, reward, seed and settings made a row, out of what the stages stored.
 
 Nothing is taken from the configuration: every stage's own record (`stage.json`) says what made it. Of a
-held-out prompt it is what both policies answered, and the verdicts. A row of the preference table has its own
-record: nothing of the run that made it is needed, since retention removes those.
+held-out prompt it is what both policies answered, and the verdicts.
 """
 
 from __future__ import annotations
@@ -11,12 +10,9 @@ import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import Any
 
-import pyarrow.compute as pc
-
-from rayflow.errors import ArtifactError, ConfigError, DataError
+from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.plan import stored_stages
 from rayflow.pipeline.result import result_run
 from rayflow.pipeline.rounds.history import round_folders
@@ -24,10 +20,6 @@ from rayflow.pipeline.run_dir import no_job
 from rayflow.pipeline.stages.role import Role
 from rayflow.pipeline.stored_roles import read_roles
 from rayflow.pipeline.verdict.record import read_verdict
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.reward.serving import scorer_of
-from rayflow.refresh.table.delta import PreferenceTable
-from rayflow.refresh.table.recipe import PARTS
 from rayflow.storage.artifact import Artifact, fingerprint
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place
@@ -46,8 +38,6 @@ _BY_CANDIDATE = (
 """Columns with one value for each candidate, as the stages name them."""
 
 Columns = Mapping[str, Any]
-
-MAX_TEXT = 300
 
 
 @dataclass(frozen=True)
@@ -315,148 +305,3 @@ def _verdicts(rows: Mapping[str, Columns], roles: Mapping[str, Role]) -> dict[st
         name: {key: value for key, value in row.items() if isinstance(value, float)}
         for name, row in verdicts.items()
     }
-
-
-def trace_row(path: Place, version: int | None, text: str) -> dict[str, Any]:
-    """Everything that a refresh knows of a row of its table.
-
-    Args:
-        path: the refresh's folder, or the table in it.
-        version: of the table; the promoted one if None.
-        text: an id: PROMPT, PROMPT/3 or PROMPT/3>5.
-
-    Returns:
-        As `trace`, with `table` (name, version, and the day and try that computed the row) instead
-        of `run`; in `stages` the parts of the recipe, whose settings the versions' records hold.
-
-    Raises:
-        ArtifactError: not a refresh's folder, or a version that does not exist or that retention removed.
-        ConfigError: nothing is promoted yet, and no version is named.
-        DataError: no such prompt, candidate or pair.
-    """
-    folder, wanted = RefreshFolder.open(path), PairPath.parse(text)
-    chosen = folder.latest if version is None else version
-    if chosen is None:
-        raise ConfigError(f"{folder.root} has no promoted version yet; name one with --version N.")
-    here = pc.field("prompt_id") == wanted.prompt
-    found = PreferenceTable(folder.table).batches(chosen, where=here)
-    row = next((row for batch in found for row in batch.to_pylist()), None)
-    if row is None:
-        raise DataError(
-            f"Version {chosen} of {folder.table} has no prompt '{wanted.prompt}'. `rayflow table {path} --export "
-            "DIRECTORY` writes the ids of all pairs."
-        )
-    return {
-        "id": text,
-        "table": {"name": folder.name, "version": chosen, "date": row["date"], "attempt": row["attempt"]},
-        "prompt": {key: row[key] for key in ("prompt_id", "prompt", "messages", "target")},
-        "seed": row["seed"],
-        "candidates": candidates_of(row, wanted),
-        "pair": pair_of(row, wanted) if len(wanted.candidates) == 2 else None,
-        "stages": {part: _made_by(folder, part, row[part]) for part in PARTS},
-    }
-
-
-def _made_by(folder: RefreshFolder, part: str, fingerprint: str) -> dict[str, Any]:
-    """A part of the recipe, from whichever version's record has it: the row may be older than the version."""
-    records = (record for record in folder.records() if record.recipe[part] == fingerprint)
-    settings = next((record.settings[part] for record in records if part in record.settings), {})
-    if check := scorer_of(folder, settings):
-        settings = {"retrained": f"reward {check.number}, in the refresh of {check.date}"} | settings
-    return {"made_from": settings, "fingerprint": fingerprint, "finished": None}
-
-
-def lineage_lines(found: dict[str, Any]) -> list[str]:
-    """The result of `trace` or `trace_row`, as lines of text."""
-    prompt = found["prompt"]
-    text = prompt["prompt"] or "\n".join(f"{m['role']}: {m['content']}" for m in prompt["messages"] or ())
-    lines = [f"{found['id']}  {_place(found)}", "", "prompt"]
-    lines += _indented(text)
-    pair = found["pair"]
-    for index, candidate in found["candidates"].items():
-        lines += ["", _title(int(index), pair), *_candidate_lines(candidate)]
-    if pair:
-        lines += ["", "pair"]
-        lines += [f"  {key:<18}{_value(value)}" for key, value in pair.items() if value is not None]
-    lines += _held_out(found.get("held_out") or {})
-    for name, stage in found["stages"].items():
-        lines += ["", f"{name}  {stage['fingerprint']}{_when(stage)}"]
-        lines += [f"  {key:<30}{value}" for key, value in _leaves(stage["made_from"])]
-        lines += [f"  {key:<30}{value}" for key, value in _leaves(stage.get("chosen"), "chosen")]
-    return lines
-
-
-def _held_out(sides: dict[str, Any]) -> list[str]:
-    """The responses of both sides, and the verdicts on the prompt."""
-    lines = []
-    for side in ("policy", "baseline"):
-        for index, response in sides.get(side, {}).items():
-            lines += ["", f"{side}, response {index}", *_candidate_lines(response)]
-    for name, numbers in sides.get("verdicts", {}).items():
-        lines += ["", f"{name} of this prompt"]
-        lines += [f"  {key:<18}{_value(value)}" for key, value in numbers.items()]
-    return lines
-
-
-def _place(found: dict[str, Any]) -> str:
-    if "run" in found:
-        return f"in run {found['run']['name']} (rayflow {found['run']['version']})"
-    table = found["table"]
-    return f"in version {table['version']} of table {table['name']}, computed by {table['attempt']}"
-
-
-def _title(index: int, pair: dict[str, Any] | None) -> str:
-    role = {pair["chosen"]: ", chosen", pair["rejected"]: ", rejected"}.get(index, "") if pair else ""
-    return f"candidate {index}{role}"
-
-
-def _candidate_lines(candidate: dict[str, Any]) -> list[str]:
-    values = [
-        f"  {key:<18}{_value(value)}"
-        for key, value in candidate.items()
-        if key not in ("response", "thoughts", "criteria", "rationale")
-        and (value is not None or key == "accepted_as")
-    ]
-    for name, score in candidate.get("criteria", {}).items():
-        values.append(f"  {'criterion':<18}{'missing' if score is None else _value(score)}  {_value(name)}")
-    if candidate.get("rationale"):
-        values += ["  rationale", *_indented(candidate["rationale"])]
-    thoughts = _indented(candidate["thoughts"]) if "thoughts" in candidate else []
-    return thoughts + _indented(candidate.get("response", "")) + values
-
-
-def _indented(text: str) -> list[str]:
-    """Text without the control signs that could steer a terminal, cut where it is long."""
-    clean = "".join(sign if sign.isprintable() or sign == "\n" else "�" for sign in text)
-    cut = (
-        clean if len(clean) <= MAX_TEXT else f"{clean[:MAX_TEXT]} [{len(clean) - MAX_TEXT:,} more characters]"
-    )
-    return [f"  | {line}" for line in cut.splitlines() or [""]]
-
-
-def _value(value: Any) -> str:
-    if value is None:
-        return "not accepted"
-    if isinstance(value, list):
-        return ", ".join(map(_value, value))
-    if isinstance(value, float):
-        return f"{value:.6g}"
-    return "".join(
-        sign if sign.isprintable() else " " for sign in str(value)
-    )  # a server or the data may have written it
-
-
-def _when(stage: dict[str, Any]) -> str:
-    if stage["finished"] is None:
-        return ""
-    moment = datetime.fromtimestamp(stage["finished"], tz=UTC)
-    return f"  shard {stage['shard']}, {moment:%Y-%m-%d %H:%M:%S} UTC"
-
-
-def _leaves(value: Any, path: str = "") -> list[tuple[str, str]]:
-    """One (dotted key, value) for each setting; what is empty says nothing."""
-    if isinstance(value, dict):
-        return [leaf for key, item in value.items() for leaf in _leaves(item, f"{path}.{key}".lstrip("."))]
-    if isinstance(value, list):
-        return [(path, ", ".join(map(str, value)))] if value else []
-    return [] if value is None or value == "" else [(path, str(value))]

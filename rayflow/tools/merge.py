@@ -13,10 +13,8 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from rich.console import Console
 
 from rayflow.core.events import inform
-from rayflow.core.formatting import verbatim
 from rayflow.errors import ArtifactError, ConfigError, ModelError
 from rayflow.models.device_map import bytes_over
 from rayflow.models.resolve import base_of, read_config
@@ -34,7 +32,7 @@ NUM_PROMPTS = 32
 """Whose responses are compared."""
 
 
-def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, console: Console) -> float:
+def merge(folder: Place, output: Place, dtype: str | None, tolerance: float) -> float:
     """Write the whole model that a run's adapter makes.
 
     Args:
@@ -42,7 +40,6 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, con
         output: folder to write, which must not exist.
         dtype: of the written weights; None: as the adapter's model is stored.
         tolerance: the share of what the adapter has changed that may be lost.
-        console: gets the result.
 
     Returns:
         The share that is lost.
@@ -83,7 +80,7 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float, con
         )
     write_model(ResponseScorer(model), None, output, adapter, expected)  # with the adapter's tokenizer
     write_card_of(plan, output, f"The scores are those of the run's adapter. In this merged model, {said}.")
-    console.print(f"{verbatim(output)}: {said}.", soft_wrap=True)
+    inform(f"{output}: {said}.")
     return lost
 
 

@@ -13,8 +13,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 import yaml
-from rich.console import Console
 
+from rayflow.cli.lineage import lineage_lines
 from rayflow.config import RunConfig, load_config, override
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.engines.base import Generation
@@ -31,7 +31,7 @@ from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.tables import read_tables
 from rayflow.report.run_report import report
 from rayflow.tools.export import export
-from rayflow.tools.lineage import lineage_lines, trace
+from rayflow.tools.lineage import trace
 from tests.endpoints.stand_in import Said, StandIn, input_of
 from tests.models.chat.test_reasoning import TEMPLATES
 from tests.models.chat.tokenizers import byte_level, sentence_piece
@@ -40,7 +40,6 @@ from tests.readme import block
 from tests.test_whole import finished_run
 
 NUM_PROMPTS = 6
-QUIET = Console(quiet=True)
 SFT = {"reward": None, "select": None, "train": {"loss": "cross_entropy"}}
 OTHER_TEMPLATE = (
     "{% for m in messages %}[{{ m.role }}] {{ m.content }}</s>{% endfor %}"
@@ -238,7 +237,7 @@ def test_origins_reach_pairs_export_tables_lineage_and_report(
         assert [text.removesuffix("<|im_end|>") for text in trained_on(plan.config.model, row)] == row[
             "responses"
         ]
-    export(root, "trl", None, QUIET)
+    export(root, "trl", None)
     pairs = [json.loads(line) for line in (root / "preferences.jsonl").read_text().splitlines()]
     for side in ("chosen", "rejected"):
         assert pairs and all(pair[side][0]["content"] in said[pair[f"origin_{side}"]] for pair in pairs)
@@ -347,7 +346,7 @@ def test_tools_are_sent_and_calls_come_back_in_the_policys_format(settings: dict
     written = '{"name": "weather", "parameters": {"city": "Oslo"}}'
     (row,) = tables(plan)["sample"]
     assert row["responses"][0] == written and trained_on(model, row)[0] == written + "<|im_end|>"
-    export(plan.config.root, "trl", None, QUIET)
+    export(plan.config.root, "trl", None)
     assert json.loads((plan.config.root / "preferences.jsonl").read_text())["tools"] == tools
 
 

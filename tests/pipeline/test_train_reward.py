@@ -364,7 +364,7 @@ def test_a_report_can_be_written_anew_and_other_commands_say_what_this_folder_is
     job.write_report(root)
     assert (root / "report.html").exists()
     for refused in (
-        lambda: export(root, "trl", None, Console(quiet=True)),
+        lambda: export(root, "trl", None),
         lambda: open_plan(root),
     ):
         with pytest.raises(ArtifactError, match="holds the training of a reward model"):

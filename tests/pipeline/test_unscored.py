@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 
 import pytest
-from rich.console import Console
 
 from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import ConfigError
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.report.run_report import report
-from rayflow.tools.diagnose.read import diagnose
+from rayflow.tools.diagnose.command import diagnose
 from rayflow.tools.export import write_trl
 from tests.pipeline.conftest import NUM_PROMPTS
 from tests.pipeline.helpers import run_data, tables
@@ -112,7 +111,7 @@ def test_the_report_the_export_and_the_diagnosis_say_that_there_are_no_rewards(
     endings = {"finish_reason_chosen", "finish_reason_rejected"}
     assert set(line) == {"pair_id", "prompt", "chosen", "rejected", *endings}
     with pytest.raises(ConfigError, match="no beta to choose[\\s\\S]*score=always"):
-        diagnose(plan.config.root, Console(quiet=True))
+        diagnose(plan.config.root)
     with pytest.raises(ConfigError, match="has no rewards, and this selection"):
         job.reselect(plan.config.root, ["select.kind=top_k"], "again")
     job.reselect(plan.config.root, ["select.num_accepted=3"], "fewer")

@@ -10,11 +10,12 @@ from typer.testing import CliRunner
 
 import rayflow
 from rayflow.cli.app import app
+from rayflow.cli.lineage import lineage_lines
 from rayflow.engines.base import Generation
 from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.status import read_status
-from rayflow.tools.lineage import lineage_lines, trace
+from rayflow.tools.lineage import trace
 
 pytestmark = pytest.mark.long
 SEARCH = {"train.choose": {"scales": [], "limits": {"max_drift": None}}}

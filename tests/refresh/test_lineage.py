@@ -12,7 +12,7 @@ from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.refresh import execute
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.recipe import recipe_of
-from rayflow.tools.lineage import trace_row
+from rayflow.tools.table_lineage import trace_row
 from tests.refresh.conftest import DAYS, Nightly
 
 NO_RUNS = "refresh.retention={runs: 0, grace_hours: 0}"

@@ -12,15 +12,16 @@ from typing import Any
 import numpy as np
 import pytest
 import yaml
-from rich.console import Console
 from typer.testing import CliRunner
 
 from rayflow.cli.app import app
+from rayflow.core.events import Event, Notice, listening
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Prompt
 from rayflow.errors import ArtifactError, BudgetError, ConfigError, DataError
+from rayflow.pipeline.checks import trial_progress
 from rayflow.runtime.activity import count_tokens
-from rayflow.tools.check_judge import execute, progress
+from rayflow.tools.check_judge import execute
 from rayflow.tools.check_judge.command import check_judge
 from rayflow.tools.check_judge.settings import load_settings
 from tests.endpoints.stand_in import Body, Said, StandIn, input_of
@@ -171,14 +172,14 @@ def test_failed_rows_do_not_make_a_resume_pay_twice(pairs: str, monkeypatch: pyt
 
 
 def test_progress_shows_tokens_before_any_row_finishes(pairs: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    def printed(line: object = "", **_: object) -> None:
-        if str(line).startswith("Judged 0 of 8 rows") and "8 tokens generated" in str(line):
+    def release(event: Event) -> None:
+        line = event.text if isinstance(event, Notice) else ""
+        if line.startswith("Judged 0 of 8 rows") and "8 tokens generated" in line:
             Batched.released.set()
 
-    console = Console()
-    monkeypatch.setattr(console, "print", printed)
-    monkeypatch.setattr(progress, "INTERVAL_S", 0.01)
-    found = check_judge(load_settings(pairs, reward=f"{__name__}:Batched"), console, limit=8)
+    monkeypatch.setattr(trial_progress, "INTERVAL_S", 0.01)
+    with listening(release):
+        found = check_judge(load_settings(pairs, reward=f"{__name__}:Batched"), limit=8)
     assert Batched.released.is_set() and found["accuracy"]["num_pairs"] == 8
 
 

@@ -12,13 +12,14 @@ import pytest
 from typer.testing import CliRunner
 
 from rayflow.cli.app import app
+from rayflow.cli.lineage import lineage_lines
 from rayflow.config import RunConfig
 from rayflow.core.seeds import sampling_seed
 from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stored_roles import read_roles
-from rayflow.tools.lineage import PairPath, held_out, lineage_lines, trace
+from rayflow.tools.lineage import PairPath, held_out, trace
 from tests.pipeline.helpers import run_data, tables
 
 

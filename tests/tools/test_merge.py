@@ -14,6 +14,7 @@ from rayflow.errors import ConfigError, ModelError
 from rayflow.models.loading import load_policy
 from rayflow.models.offload import offloaded
 from rayflow.models.resolve import load_tokenizer
+from rayflow.terminal.listener import printing_to
 from rayflow.tools.merge import merge, merged
 from rayflow.training.pack import pack
 from rayflow.training.scorers import response_logprobs
@@ -58,17 +59,17 @@ def test_an_adapter_is_merged_only_if_little_is_lost_and_says_so_on_its_card(
     settings["train"] |= {"adapter": {"rank": 4}, "learning_rate": 1e-5}
     root = finished_run(RunConfig.model_validate(settings)).config.root
     text = io.StringIO()
-    console = Console(file=text, width=200)
     with pytest.raises(ModelError, match=r"Not merged: .*% of the adapter's effect is lost in bfloat16"):
-        merge(root, tmp_path / "merged", "bfloat16", 0.01, console)
+        merge(root, tmp_path / "merged", "bfloat16", 0.01)
     assert not (tmp_path / "merged").exists()
-    merge(root, tmp_path / "merged", "float32", 0.01, console)
+    with printing_to(Console(file=text, width=200)):
+        merge(root, tmp_path / "merged", "float32", 0.01)
     assert "is lost in float32" in text.getvalue()
     card = (tmp_path / "merged" / "README.md").read_text()
     assert "library_name: transformers" in card and "is lost in float32" in card
     assert f"| Base model | {Path(tiny_model).name} |" in card
     with pytest.raises(ConfigError, match="exists: name a new directory"):
-        merge(root, tmp_path / "merged", "float32", 0.01, console)
+        merge(root, tmp_path / "merged", "float32", 0.01)
 
 
 def test_offloading_leaves_the_model_as_it_was(tiny_model: str) -> None:

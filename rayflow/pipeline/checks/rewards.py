@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -11,30 +10,26 @@ import numpy as np
 
 from rayflow.core.formatting import count
 from rayflow.core.options import KindOptions, build
-from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Example, Prompt
-from rayflow.errors import ArtifactError, ConfigError, DataError, RayflowError, RewardError
+from rayflow.errors import ArtifactError, ConfigError, DataError, RewardError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.checks.data import LOG_ROWS, Looked, surveyed
 from rayflow.pipeline.checks.models import checked_reward, ranker_warnings
+from rayflow.pipeline.checks.trial import RewardTrial
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.rewards.base import reward_needs
-from rayflow.rewards.by_task import ByTaskReward
 from rayflow.rewards.functions.process import FunctionTimeoutError, uses_ray
 from rayflow.rewards.functions.sampled import sampled_texts
-from rayflow.rewards.rule import RuleReward, position_warnings, rules_in
+from rayflow.rewards.rule import RuleReward
 
 MAX_ROWS = 2_000
 """How many rows of one source are checked; a larger source is judged by its first rows."""
 FEWEST_ROWS = 40
 """A fraction of fewer rows than this says too little about the rest of a source."""
-TRIAL_ROWS = 8
-"""A function that fails on this many rows, and succeeds on none, is refused."""
 TRIAL_RESPONSES = ("The answer is 1.", "1")
 _SHOWN = 3
-_GOLD_ROWS = 1000
 _REFRESH_LAYOUTS = "rayflow.refresh."
 
 
@@ -50,21 +45,12 @@ class _LookedWithRewards(Looked):
 
 @dataclass
 class _RowCheck:
-    """What `check_row` said of a source.
-
-    Attributes:
-        examples: the first rows that failed, each with its reason.
-        trial_rows: for each rule, its first rows that passed.
-        gold_rows: the same for each verifier.
-    """
+    """What `check_row` said of a source. `examples` are the first rows that failed, each with its reason."""
 
     num_rows: int = 0
     num_failed: int = 0
-    num_targets: int = 0
     is_whole: bool = True
     examples: list[str] = field(default_factory=list)
-    trial_rows: dict[RuleReward, list[Prompt]] = field(default_factory=dict)
-    gold_rows: dict[Any, list[Prompt]] = field(default_factory=dict)
 
     def sentence(self, source: str) -> str:
         rows = ("" if self.is_whole else "the first ") + count(self.num_rows, "row")
@@ -148,7 +134,8 @@ def _check_rows(
     reward: Any, rows: Iterable[Prompt], source: str, max_failed_fraction: float
 ) -> tuple[list[str], list[str]]:
     """The warnings about one source, and the notes for the dry run."""
-    check = _checked(reward, rows)
+    trial = RewardTrial(reward)
+    check = _checked(trial, rows)
     if check.num_failed and (check.is_whole or check.num_rows >= FEWEST_ROWS):
         if check.num_failed == check.num_rows:
             raise DataError(check.sentence(source))
@@ -158,35 +145,15 @@ def _check_rows(
                 "correct or remove these rows, or raise it."
             )
     warnings = [check.sentence(source)] if check.num_failed else []
-    for rule, trial_rows in check.trial_rows.items():
-        warnings += position_warnings(rule, trial_rows[0])
-        if rule.signature.needs_target and not check.num_targets:
-            warnings.append(f"{source}: no row has a target, so {rule.signature.title} receives None for it.")
+    warnings += trial.warnings(source)
+    for rule, rule_rows in trial.rule_rows.items():
         if rule.options.trial and not uses_ray(rule.options.function):  # Ray has not been started yet
-            warnings += _try(rule, trial_rows, source)
-    notes = []
-    for verifier, rows in check.gold_rows.items():
-        needs = reward_needs(verifier)
-        warnings += [
-            f"{source}: {each}" for each in (needs.gold_warnings(rows) if needs.gold_warnings else ())
-        ]
-        columns = Counter(needs.gold_column(row) for row in rows if needs.gold_column)
-        if named := " or ".join(f"'{name}'" for name, _ in columns.most_common() if name):
-            notes.append(f"Reward '{verifier.options.kind}' checks responses against the column {named}.")
-    return warnings, notes
+            warnings += _try(rule, rule_rows, source)
+    return warnings, list(trial.notes())
 
 
-def _verifiers(reward: Any, prompt: Prompt) -> Iterator[Any]:
-    """The parts of a reward that read a gold answer from this row."""
-    needs = reward_needs(reward)
-    if needs.gold_column is not None:
-        yield reward
-    for member in [reward.reward_of(prompt)] if isinstance(reward, ByTaskReward) else needs.members:
-        yield from _verifiers(member, prompt)
-
-
-def _checked(reward: Any, rows: Iterable[Prompt]) -> _RowCheck:
-    check, needs = _RowCheck(), reward_needs(reward)
+def _checked(trial: RewardTrial, rows: Iterable[Prompt]) -> _RowCheck:
+    check = _RowCheck()
     for number, row in enumerate(rows, start=1):
         if number > MAX_ROWS:
             check.is_whole = False
@@ -194,30 +161,14 @@ def _checked(reward: Any, rows: Iterable[Prompt]) -> _RowCheck:
         if isinstance(row, Example) and row.rewards.size and np.isfinite(row.rewards).all():
             continue  # the data's own scores are used
         check.num_rows += 1
-        check.num_targets += row.target is not None
-        try:
-            if needs.check_row is not None:
-                needs.check_row(row)
-            if needs.guards is not None and needs.guards.topic_column:
-                needs.guards.topic(row)
-            rules = list(rules_in(reward, row))
-        except Exception as error:
-            is_foreign = is_plug_in(reward) and not isinstance(error, RayflowError)
-            if not isinstance(error, RewardError | DataError) and not is_foreign:
-                raise
-            check.num_failed += 1
-            if len(check.examples) < _SHOWN:
-                reason = str(error).rstrip(".")
-                is_repeated = bool(check.examples) and check.examples[0].endswith(f"{reason}.")
-                shown = "the same" if is_repeated else reason
-                check.examples.append(f"Prompt {number} ({row.question[:50]!r}): {shown}.")
+        if (fault := trial.check_row(row)) is None:
             continue
-        for verifier in _verifiers(reward, row):
-            if len(kept := check.gold_rows.setdefault(verifier, [])) < _GOLD_ROWS:
-                kept.append(row)
-        for rule in rules:
-            if len(kept := check.trial_rows.setdefault(rule, [])) < TRIAL_ROWS:
-                kept.append(row)
+        check.num_failed += 1
+        if len(check.examples) < _SHOWN:
+            reason = fault.rstrip(".")
+            is_repeated = bool(check.examples) and check.examples[0].endswith(f"{reason}.")
+            shown = "the same" if is_repeated else reason
+            check.examples.append(f"Prompt {number} ({row.question[:50]!r}): {shown}.")
     return check
 
 
@@ -227,21 +178,18 @@ def _try(rule: RuleReward, rows: Sequence[Prompt], source: str) -> list[str]:
     Raises:
         ConfigError: it never does.
     """
+    trial = RewardTrial(rule)
     errors: list[RewardError] = []
     for row in rows:
         own = row.responses[:1] if isinstance(row, Example) else ()
         for response in dict.fromkeys(filter(None, (*own, row.target, *TRIAL_RESPONSES))):
-            try:
-                rule.score(
-                    row, sampled_texts([response], token_ids=[list(response.encode(errors="replace"))])
-                )
-            except RewardError as error:
-                errors.append(error)
-                if isinstance(error, FunctionTimeoutError):
-                    break
-            else:
+            texts = sampled_texts([response], token_ids=[list(response.encode(errors="replace"))])
+            if (error := trial.score(row, texts).error) is None:
                 return [f"{source}: in a trial, {errors[0]}"] if errors else []
-        if sum(isinstance(error, FunctionTimeoutError) for error in errors) > 1:
+            errors.append(error)
+            if isinstance(error, FunctionTimeoutError):
+                break
+        if trial.num_timeouts > 1:
             break
     raise ConfigError(
         f"The reward function failed in every trial on the first rows of {source}: {errors[0]}\n"

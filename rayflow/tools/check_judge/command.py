@@ -6,9 +6,7 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
-from rich.console import Console
-
-from rayflow.core.events import emit_all
+from rayflow.core.events import Notice, emit, emit_all, inform
 from rayflow.core.formatting import count
 from rayflow.core.rows import Example
 from rayflow.endpoints.estimate import summed
@@ -30,7 +28,7 @@ from rayflow.tools.check_judge.execute import (
     write_lines,
 )
 from rayflow.tools.check_judge.graders import Grader, make_grader
-from rayflow.tools.check_judge.output import print_summary, say
+from rayflow.tools.check_judge.output import summary_findings
 from rayflow.tools.check_judge.pairs import labelled_rows
 from rayflow.tools.check_judge.settings import CheckSettings
 from rayflow.tools.check_judge.summary import summarize
@@ -40,7 +38,6 @@ MAX_GROUPS = 50
 
 def check_judge(
     settings: CheckSettings,
-    console: Console,
     *,
     limit: int,
     by: str | None = None,
@@ -48,11 +45,10 @@ def check_judge(
     force: bool = False,
     dry_run: bool = False,
 ) -> dict[str, Any]:
-    """Judge the first `limit` labelled rows, print the result, and store it.
+    """Judge the first `limit` labelled rows, emit the findings, and store it.
 
     Args:
         settings: the judge and the data.
-        console: for the person who waits.
         limit: rows; those that an earlier call has judged are not judged again.
         by: a column, for each of whose values the numbers are given too.
         output: the check's directory; None is one under runs/ that the settings name.
@@ -72,27 +68,26 @@ def check_judge(
     identity = identity_of(settings, grader)
     directory = output or as_place("runs") / STAGE / fingerprint(identity)
     pairs = count(sum(len(row.pairs) for row in data.rows), "labelled pair")
-    say(console, f"The {grader.title} on {pairs} of {settings.data.name}", "bold")
+    emit(Notice(f"The {grader.title} on {pairs} of {settings.data.name}", "heading"))
     if data.has_more:
-        say(
-            console,
-            f"These are the first {count(limit, 'row')}; a higher --limit judges only the additional rows.",
+        inform(
+            f"These are the first {count(limit, 'row')}; a higher --limit judges only the additional rows."
         )
     for reason, rows in data.unusable.most_common():
-        say(console, f"Skipped: {count(rows, 'row')} ({reason}).")
+        inform(f"Skipped: {count(rows, 'row')} ({reason}).")
     about = {"judge": grader.title, "pairwise": grader.pairwise, "source": settings.data.name}
     about |= {"num_rows": len(data.rows), "unusable": dict(data.unusable), "directory": str(directory)}
     if dry_run:
         stored = stored_results(directory, identity, force)
         estimate = _estimate(
-            [row for row in data.rows if row.prompt_id not in stored], grader, console, len(data.rows)
+            [row for row in data.rows if row.prompt_id not in stored], grader, len(data.rows)
         )
-        say(console, "Nothing was judged.")
+        inform("Nothing was judged.")
         return about | {"estimate": estimate}
     with stoppable(), opened(directory, identity, force) as stored:
         left = [row for row in data.rows if row.prompt_id not in stored]
-        _estimate(left, grader, console, len(data.rows))
-        found = stored | grade_rows(data.rows, stored, grader, settings, directory, console)
+        _estimate(left, grader, len(data.rows))
+        found = stored | grade_rows(data.rows, stored, grader, settings, directory)
         results = [result for row in data.rows for result in found[row.prompt_id]]
         summary, spent = summarize(results, settings.seed, groups), total(read_ledger(directory))
         numbers = strict(about | asdict(summary) | {"spend": spent.numbers() if spent.requests else None})
@@ -101,18 +96,16 @@ def check_judge(
         )
         write_lines(directory / "pairs.jsonl", [asdict(a) | b for a, b in zip(results, texts, strict=True)])
         write_json(directory / "summary.json", numbers)
-    print_summary(summary, console)
+    emit_all(summary_findings(summary))
     if spent.requests:
-        say(console, f"Spent on endpoints: {spent.sentence()}.")
-    say(console, f"Each pair: {directory / 'pairs.jsonl'}")
+        inform(f"Spent on endpoints: {spent.sentence()}.")
+    inform(f"Each pair: {directory / 'pairs.jsonl'}")
     return numbers
 
 
-def _estimate(
-    rows: Sequence[Example], grader: Grader, console: Console, num_rows: int
-) -> list[dict[str, Any]]:
+def _estimate(rows: Sequence[Example], grader: Grader, num_rows: int) -> list[dict[str, Any]]:
     if len(rows) < num_rows:
-        say(console, f"{count(num_rows - len(rows), 'row')} judged earlier; --force judges them again.")
+        inform(f"{count(num_rows - len(rows), 'row')} judged earlier; --force judges them again.")
     calls = summed(each for row in rows for each in grader.calls(row))
     if calls:
         emit_all(call_findings([StageCalls(STAGE, each) for each in calls]))

@@ -16,8 +16,6 @@ from contextlib import contextmanager
 from dataclasses import asdict
 from typing import Any
 
-from rich.console import Console
-
 from rayflow.core.rows import Example
 from rayflow.endpoints.ledger import fold, read_ledger, total
 from rayflow.endpoints.meter import Limits, Meter
@@ -25,6 +23,7 @@ from rayflow.endpoints.options import endpoints_in
 from rayflow.endpoints.scope import Account, charged_to
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import model_digest
+from rayflow.pipeline.checks.trial_progress import Progress
 from rayflow.pipeline.stages.prompts import source_identity
 from rayflow.pipeline.user_code.digests import read_user_code, targets_in
 from rayflow.runtime.waiting import cancellable
@@ -36,7 +35,6 @@ from rayflow.storage.lock import folder_lock
 from rayflow.storage.paths import Place, delete, names_in
 from rayflow.tools.check_judge.graders import Grader
 from rayflow.tools.check_judge.pairs import PairResult
-from rayflow.tools.check_judge.progress import Progress
 from rayflow.tools.check_judge.settings import CheckSettings
 
 STAGE = "check-judge"
@@ -112,7 +110,6 @@ def grade_rows(
     grader: Grader,
     settings: CheckSettings,
     directory: Place,
-    console: Console,
 ) -> Results:
     """Grade and store the rows that are not in `stored`.
 
@@ -134,7 +131,7 @@ def grade_rows(
     number = max((int(path.name[:-6]) + 1 for path in (directory / "parts").glob("*.jsonl")), default=0)
     found: Results = {}
     grader.setup()
-    progress = Progress(sum(map(len, batches.values())), console)
+    progress = Progress("Judged", sum(map(len, batches.values())))
     threads = ThreadPoolExecutor(BATCH_ROWS, "grade")
     try:
         for part, (index, batch) in enumerate(batches.items(), start=number):

@@ -18,7 +18,7 @@ from rayflow.core.stats import logit
 from rayflow.endpoints.estimate import Calls, estimate_tokens
 from rayflow.errors import DataError, RewardError
 from rayflow.evaluation.side_by_side import order_means
-from rayflow.pipeline.score_row import checked_scoring
+from rayflow.pipeline.checks.trial import RewardTrial
 from rayflow.pipeline.stages.base import row_failure
 from rayflow.pipeline.stages.reward_model import name_of
 from rayflow.pipeline.stages.side_by_side import SideBySideStage
@@ -78,7 +78,7 @@ class RewardGrader:
     def __init__(self, options: KindOptions, seed: int) -> None:
         self._options, self._seed = options, seed
         self._reward = build("reward", options)
-        self._needs = reward_needs(self._reward)
+        self._needs, self._trial = reward_needs(self._reward), RewardTrial(self._reward)
         self._lock = threading.Lock()
         is_judge = isinstance(self._reward, JudgeReward)
         self.title = _title("judge", dict(options)["judge"]) if is_judge else _title("reward", options)
@@ -121,8 +121,10 @@ class RewardGrader:
             assessed = self._reward.assess(prompt, texts)
             scores[order], likeliest[order] = assessed.rewards, assessed.likeliest
         else:
-            found = checked_scoring(self._reward, prompt, texts, row.cut[order])
-            scores[order], reasons = found.rewards, dict(zip(order, found.reasons, strict=False))
+            attempt = self._trial.score(prompt, texts, row.cut[order])
+            if attempt.error is not None:
+                raise attempt.error  # `grade` fails the row, as for a judge's error
+            scores[order], reasons = attempt.rewards, dict(zip(order, attempt.reasons, strict=False))
         results = []
         for result in _unjudged(row):
             pair = (result.chosen, result.rejected)

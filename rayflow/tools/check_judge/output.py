@@ -4,36 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
-
+from rayflow.core.events import Finding, Notice, Table
 from rayflow.core.formatting import count, fixed, number, percent
 from rayflow.tools.check_judge.summary import SLOPE_CHARACTERS, Accuracy, Summary
 
 _SHOWN_REASONS = 3
 
 
-def say(console: Console, text: str, style: str = "") -> None:
-    """One line, in which nothing is markup."""
-    console.print(Text(text, style), soft_wrap=True)
-
-
-def print_summary(summary: Summary, console: Console) -> None:
+def summary_findings(summary: Summary) -> Iterator[Finding]:
     """The accuracies, then what else was found."""
     if summary.accuracy is not None:
-        table = Table(box=None, pad_edge=False)
-        table.add_column("", overflow="fold")
-        for heading in ("pairs", "accuracy", "95% interval", "ties"):
-            table.add_column(heading, justify="right", no_wrap=True)
+        rows = []
         for name, each in (("all pairs", summary), *summary.groups.items()):
             for label, accuracy in _rows(name, each):
                 interval = f"{percent(accuracy.low)} – {percent(accuracy.high)}"
                 shares = percent(accuracy.accuracy), interval, percent(accuracy.tie_rate)
-                table.add_row(Text(label), f"{accuracy.num_pairs:,}", *shares)
-        console.print(table)
-    for sentence in sentences(summary):
-        say(console, sentence)
+                rows.append((label, f"{accuracy.num_pairs:,}", *shares))
+        numeric = ("pairs", "accuracy", "95% interval", "ties")
+        yield Table(("", *numeric), rows, numeric, numeric)
+    yield from map(Notice, sentences(summary))
 
 
 def _rows(name: str, summary: Summary) -> Iterator[tuple[str, Accuracy]]:

@@ -1,4 +1,4 @@
-"""Pass rates as sentences, charts, JSON and a table for the terminal."""
+"""Pass rates as sentences, charts and JSON."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from dataclasses import asdict
 from typing import Any
 
 import numpy as np
-from rich.table import Table
 
 from rayflow.core import formatting as words
 from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series, Shape
@@ -116,18 +115,3 @@ def _curves(rates: PassRates) -> Figure:
         f"{rates.num_candidates} sampled candidates (vertical line) the curves are dotted: they are extrapolated.",
         [chart],
     )
-
-
-def table(rates: PassRates) -> Table:
-    """One row for each k."""
-    result = Table(box=None, pad_edge=False)
-    for heading in ("k", "pass@k", "right and wrong", ""):
-        result.add_column(heading, justify="right")
-    for point in rates.points:
-        cells = (
-            words.percent(point.pass_at_k),
-            words.percent(point.mixed),
-            "extrapolated" * point.extrapolated,
-        )
-        result.add_row(str(point.k), *cells, style="dim" if point.extrapolated else "")
-    return result

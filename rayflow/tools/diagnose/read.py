@@ -1,18 +1,13 @@
-"""`rayflow diagnose`: reads a run's stored scores, one shard in memory at a time, and writes what they say."""
+"""Diagnoses a run from its stored scores, with one shard in memory at a time."""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from dataclasses import replace
-from datetime import UTC, datetime
-from pathlib import Path
+from dataclasses import dataclass, replace
 
 import numpy as np
-from rich.console import Console
 
-from rayflow.core.events import inform
-from rayflow.core.formatting import verbatim
 from rayflow.core.options import KindOptions, build
 from rayflow.core.rows import Lengths, Scores, Task, Texts
 from rayflow.core.schema import view
@@ -20,21 +15,15 @@ from rayflow.core.seeds import derive, rng
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pairing.right_wrong import RightWrong
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.result import source_note
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.beta import reward_batches, stacked, task_names, usual_size
-from rayflow.report.names import title_of
 from rayflow.selection.base import selection_needs
 from rayflow.selection.beta import BetaTarget
 from rayflow.selection.gumbel import Gumbel
 from rayflow.selection.rejection import RejectionSampling
 from rayflow.storage.artifact import Artifact, as_written
-from rayflow.storage.paths import Place
 from rayflow.tools.diagnose.estimate import Diagnosis, Rule, Sample, Settings, diagnose_rewards
-from rayflow.tools.diagnose.page import Subject, lead, print_diagnosis, write_diagnosis
-from rayflow.tools.diagnose.pass_rates import pass_rates
-from rayflow.tools.diagnose.tasks_page import TaskDiagnosis, print_tasks, write_tasks
+from rayflow.tools.diagnose.pass_rates import PassRates, pass_rates
 
 TEMPERED = (RejectionSampling.Config, Gumbel.Config)
 """Settings of the rules that have a beta of the same meaning."""
@@ -46,37 +35,21 @@ MAX_SAMPLED = 2_000
 """Prompts drawn for what needs texts, lengths or the real rule: enough for an interval of a few percent."""
 
 
-def diagnose(
-    folder: Place,
-    console: Console,
-    betas: Sequence[float] = (),
-    num_accepted: int | None = None,
-    kl_budget: float | None = None,
-    output: Place | None = None,
-) -> None:
-    """Estimate from stored scores what each beta would select, print it, and write a page and its numbers.
+@dataclass(frozen=True)
+class TaskDiagnosis:
+    """What was found for one task.
 
-    Rewards of right and wrong get their pass rates, and the tasks of a `by_task` reward are diagnosed apart.
-
-    Raises:
-        ArtifactError: not a run's folder, or its scores are not finished.
-        ConfigError, DataError: a setting or the rewards leave nothing to choose.
+    Attributes:
+        name: "" under a single reward.
+        rates: None where its rewards do not mean right and wrong.
+        beta: None where there is no beta to choose.
+        remark: why there is none where one was looked for, or why it does not suit the task.
     """
-    plan = open_plan(folder)
-    inform(source_note(folder))
-    with console.status("Reading the scores"):
-        tasks = diagnose_tasks(plan, betas, num_accepted, kl_budget)
-    about, first = subject(plan, str(folder)), tasks[0]
-    if first.name or first.beta is None:
-        page = write_tasks(tasks, about, output or folder)
-        print_tasks(tasks, console, str(folder))
-    else:
-        page = write_diagnosis(first.beta, about, output or folder, first.rates, first.remark)
-        if first.rates is not None:
-            print_tasks([replace(first, beta=None)], console, str(folder))
-        console.print(f"{verbatim(lead(first.beta))}\n")
-        print_diagnosis(first.beta, console, str(folder))
-    console.print(f"[bold]Diagnosis:[/] {verbatim(page)}", soft_wrap=True)
+
+    name: str
+    rates: PassRates | None
+    beta: Diagnosis | None = None
+    remark: str = ""
 
 
 def diagnose_tasks(
@@ -267,26 +240,3 @@ def make_rule(plan: Plan, prompt_ids: Sequence[str], texts: np.ndarray, num_acce
 
 def _at_zero(options: KindOptions) -> KindOptions:
     return options if isinstance(options, RejectionSampling.Config) else RejectionSampling.Config()
-
-
-def subject(plan: Plan, folder: str) -> Subject:
-    """What the page says about the run, whose folder a command names so."""
-    config, sampling = plan.config, plan.config.sample
-    drawn = [f"{sampling.num_candidates} candidates", f"temperature {sampling.temperature:g}"]
-    drawn += [f"top_k {sampling.top_k}"] if sampling.top_k else []
-    drawn += [f"top_p {sampling.top_p:g}"] if sampling.top_p < 1 else []
-    models = [Path(each.model_name or config.model).name for each in sampling.resolved_sources]
-    if models:
-        drawn = [
-            f"{each.sampling.num_candidates} candidates of {each.name}" for each in sampling.resolved_sources
-        ]
-    if config.source == "given":
-        drawn = ["responses from the dataset"]
-    return Subject(
-        name=config.name,
-        created=datetime.now(tz=UTC),
-        model=", ".join(models) or Path(sampling.model or config.model).name,
-        sampling=", ".join(drawn),
-        reward=title_of(config.reward) if config.reward else "the dataset's",
-        folder=folder,
-    )

@@ -1,21 +1,18 @@
-"""The diagnosis of a run with a verifier, or with a reward for each task: as a page, as JSON, and for the terminal."""
+"""The diagnosis of a run with a verifier, or with a reward for each task: as a page and as JSON."""
 
 from __future__ import annotations
 
 import json
 import shlex
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Any
-
-from rich.console import Console
 
 from rayflow.core import formatting as words
 from rayflow.report.page import Section, strict
 from rayflow.storage.paths import Place
 from rayflow.tools.diagnose import page, pass_page
-from rayflow.tools.diagnose.estimate import Diagnosis
-from rayflow.tools.diagnose.pass_rates import PassRates
+from rayflow.tools.diagnose.read import TaskDiagnosis
 
 _RESAMPLE = (
     "To sample more candidates only for the prompts that lack their pairs or right answers, add to the configuration:",
@@ -23,33 +20,16 @@ _RESAMPLE = (
 )
 
 
-@dataclass(frozen=True)
-class TaskDiagnosis:
-    """What was found for one task.
-
-    Attributes:
-        name: "" under a single reward.
-        rates: None where its rewards do not mean right and wrong.
-        beta: None where there is no beta to choose.
-        remark: why there is none where one was looked for, or why it does not suit the task.
-    """
-
-    name: str
-    rates: PassRates | None
-    beta: Diagnosis | None = None
-    remark: str = ""
-
-    @property
-    def text(self) -> str:
-        """Its findings in a few sentences."""
-        parts = self.rates and pass_page.lead(self.rates), self.beta and page.lead(self.beta), self.remark
-        return " ".join(part for part in parts if part)
+def text(task: TaskDiagnosis) -> str:
+    """A task's findings in a few sentences."""
+    parts = task.rates and pass_page.lead(task.rates), task.beta and page.lead(task.beta), task.remark
+    return " ".join(part for part in parts if part)
 
 
 def lead(tasks: Sequence[TaskDiagnosis]) -> str:
     """The first sentences of the page."""
     if not tasks[0].name:
-        return tasks[0].text
+        return text(tasks[0])
     return (
         f"This run has {words.count(len(tasks), 'task')}. Each is diagnosed on the scale of its own reward."
     )
@@ -117,7 +97,7 @@ def write_tasks(tasks: Sequence[TaskDiagnosis], subject: page.Subject, folder: P
 
 def _section(task: TaskDiagnosis, anchor: str) -> Section:
     values = {
-        "text": task.text if task.name else "",  # a single reward's text is the page's lead
+        "text": text(task) if task.name else "",  # a single reward's text is the page's lead
         "rates": task.rates,
         "figures": pass_page.figures(task.rates) if task.rates else [],
         "caption": "",
@@ -125,16 +105,3 @@ def _section(task: TaskDiagnosis, anchor: str) -> Section:
     }
     title = f"Task {task.name}" if task.name else "Right and wrong"
     return Section("diagnose/task", title, values, anchor=anchor, place="above notes")
-
-
-def print_tasks(tasks: Sequence[TaskDiagnosis], console: Console, run: str) -> None:
-    """Each task's findings and tables."""
-    for task in tasks:
-        heading = f"[bold]Task {words.verbatim(task.name)}.[/] " if task.name else ""
-        console.print(f"{heading}{words.verbatim(task.text)}\n")
-        for table in (task.rates and pass_page.table(task.rates), task.beta and page.beta_table(task.beta)):
-            if table is not None:
-                console.print(table)
-                console.print()
-    if setting := command(tasks, run):
-        console.print(f"To select with these betas: {setting}", soft_wrap=True, markup=False, highlight=False)

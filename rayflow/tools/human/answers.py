@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from rayflow.core.events import emit_all, inform, warn
 from rayflow.core.formatting import count
 from rayflow.errors import ArtifactError, DataError
 from rayflow.sources.annotations import AnnotatedTask, annotated_tasks
@@ -24,7 +25,7 @@ from rayflow.storage.encoding import read_text
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, local
 from rayflow.tools.human.feedback import write_feedback
-from rayflow.tools.human.page import LETTERS, write_human_report
+from rayflow.tools.human.page import LETTERS, human_findings, write_human_report
 from rayflow.tools.human.result import (
     NO_PREFERENCE,
     NOT_GIVEN,
@@ -71,7 +72,7 @@ class Said:
 
 
 def import_human(folder: Place, files: Sequence[Place]) -> tuple[HumanResult, Place]:
-    """Aggregate answers and write the report beside the key.
+    """Aggregate answers, write the report beside the key, and emit the findings.
 
     Args:
         folder: what `export_human` wrote.
@@ -131,7 +132,14 @@ def import_human(folder: Place, files: Sequence[Place]) -> tuple[HumanResult, Pl
         "feedback": asdict(feedback),
     }
     _write_ratings(folder / _RATINGS, ratings)
-    return result, write_human_report(result, facts, [each for each in ratings if each.comment], folder)
+    page = write_human_report(result, facts, [each for each in ratings if each.comment], folder)
+    emit_all(human_findings(result))
+    for sentence in feedback.sentences:
+        inform(sentence)
+    for warning in feedback.warnings:
+        warn(warning, "Warning:")
+    inform(str(page), "Report:")
+    return result, page
 
 
 def _check_nothing_is_lost(path: Place, imported: Container[tuple[str, str]]) -> None:

@@ -5,15 +5,13 @@ from __future__ import annotations
 import base64
 import hashlib
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import TYPE_CHECKING, Any
 
-from rich.console import Console
-from rich.table import Table
-
 from rayflow import __version__
 from rayflow.core import formatting as words
+from rayflow.core.events import Finding, Notice, Table
 from rayflow.core.stats import excludes_half
 from rayflow.report.page import TEMPLATES, Card, Fact, Page, Section, render_template, strict
 from rayflow.report.win_rate import FEW_PROMPTS
@@ -212,23 +210,25 @@ def notes(result: HumanResult) -> list[str]:
     return found
 
 
-def print_human(result: HumanResult, console: Console) -> None:
-    """Every system, what raters preferred, and how far they agree."""
-    table = Table(box=None, pad_edge=False)
-    table.add_column("system")
-    for heading in ("quality", f"{words.percent(result.confidence, 0)} interval", "votes", "majority"):
-        table.add_column(heading, justify="right")
+def human_findings(result: HumanResult) -> Iterator[Finding]:
+    """Every system, what raters preferred, how far they agree, and the result."""
+    rows = []
     for each in result.systems:
         quality = each.quality
         span = f"{words.fixed(quality.low, 2)} – {words.fixed(quality.high, 2)}"
         shares = words.percent(each.votes), words.percent(each.majority)
-        table.add_row(each.name, words.fixed(quality.mean, 2), span, *shares)
+        rows.append((each.name, words.fixed(quality.mean, 2), span, *shares))
     shares = words.percent(result.no_preference_votes), words.percent(result.no_preference)
-    table.add_row("no preference", "", "", *shares)
-    table.add_row("no majority", "", "", "", words.percent(result.no_majority))
-    console.print(table)
-    console.print(
+    rows += [
+        ("no preference", "", "", *shares),
+        ("no majority", "", "", "", words.percent(result.no_majority)),
+    ]
+    numeric = ("quality", f"{words.percent(result.confidence, 0)} interval", "votes", "majority")
+    yield Table(("system", *numeric), rows, numeric)
+    yield Notice(
         f"\n{result.num_ratings:,} ratings by {words.count(result.num_raters, 'rater')} on "
         f"{words.count(result.num_tasks, 'task')}. Krippendorff's alpha: quality (ordinal) "
-        f"{words.fixed(result.quality_agreement, 2)}, best (nominal) {words.fixed(result.best_agreement, 2)}"
+        f"{words.fixed(result.quality_agreement, 2)}, best (nominal) {words.fixed(result.best_agreement, 2)}",
+        "paragraph",
     )
+    yield Notice(f"\n{lead(result)}", "paragraph")

@@ -7,10 +7,10 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 import pyarrow.parquet as pq
-from rich.console import Console
 
 from rayflow import __version__
-from rayflow.core.formatting import count, memory, verbatim
+from rayflow.core.events import inform, warn
+from rayflow.core.formatting import count, memory
 from rayflow.errors import ConfigError, DataError, MissingPackageError, RayflowError
 from rayflow.redaction import hide, secrets_of_environment
 from rayflow.report.data_set import CARD
@@ -25,12 +25,7 @@ _REPLACED = {
 
 
 def publish(
-    folder: Place,
-    repo: str | None,
-    wishes: Wishes,
-    console: Console,
-    public: bool = False,
-    dry_run: bool = False,
+    folder: Place, repo: str | None, wishes: Wishes, public: bool = False, dry_run: bool = False
 ) -> None:
     """Publish what a job has made; the arguments are those of `rayflow publish`.
 
@@ -52,13 +47,13 @@ def publish(
         _refuse_secrets(contents, ({"the Hub's token": token} if token else {}) | secrets_of_environment())
         size = memory(sum(path.stat().st_size for path in contents.files.values()))
         told = f"{count(len(contents.files), 'file')} ({size}) and a card"
-        console.print(f"{told} -> {'public' if public else 'private'} {contents.kind} {verbatim(repo)}")
+        inform(f"{told} -> {'public' if public else 'private'} {contents.kind} {repo}")
         for warning in contents.warnings:
-            console.print(f"[yellow]Warning:[/] {verbatim(warning)}", soft_wrap=True, highlight=False)
+            warn(warning, "Warning:")
         if not contents.header.get("license"):
-            console.print("[yellow]The card names no licence:[/] give one with --license.")
+            warn("give one with --license.", "The card names no licence:")
         if dry_run:
-            console.print("\n".join([*contents.files, "", contents.card(repo)]), markup=False, soft_wrap=True)
+            inform("\n".join([*contents.files, "", contents.card(repo)]))
             return
         try:
             url = _commit(HfApi(token=token), contents, repo, public)
@@ -66,7 +61,7 @@ def publish(
             raise
         except Exception as error:  # those of the Hub's client, and of whichever HTTP library it has
             raise RayflowError(f"{repo} was not published: {hide(_cause(error), token)}") from None
-    console.print(f"[bold]Published:[/] {verbatim(url)}", soft_wrap=True)
+    inform(url, "Published:")
 
 
 def _commit(api: Any, contents: Contents, repo: str, public: bool) -> str:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
-from rich.console import Console
-from rich.table import Table
-from rich.text import Text
-
+from rayflow.core.events import Finding, Notice, Table
 from rayflow.core.formatting import count, duration, number
 from rayflow.tools.try_reward.probes import GOLD
 from rayflow.tools.try_reward.trial import Outcomes, Trial
@@ -46,60 +44,55 @@ def _outcomes(outcomes: Outcomes) -> dict[str, Any]:
     }
 
 
-def print_trial(trial: Trial, tolerance: float, console: Console) -> None:
+def trial_findings(trial: Trial, tolerance: float) -> Iterator[Finding]:
     """The counts, the examples, the cost, and last the problems."""
-
-    def say(text: str, style: str | None = None) -> None:
-        console.print(text, style=style, markup=False, emoji=False, soft_wrap=True)
-
-    say(f"Reward '{trial.reward}' on {count(trial.num_rows, 'row')} of {trial.source}", "bold")
-    console.print(_table(trial))
+    yield Notice(f"Reward '{trial.reward}' on {count(trial.num_rows, 'row')} of {trial.source}", "heading")
+    yield _table(trial)
     for reason, rows in trial.unreadable.most_common():
-        say(f"Not read: {count(rows, 'row')} ({reason}).")
+        yield Notice(f"Not read: {count(rows, 'row')} ({reason}).")
     for name, outcomes in {"cannot be scored": trial.unscorable, **trial.outcomes}.items():
         for each in outcomes.examples:
             verdict = "no reward" if each.reward is None else f"reward {number(each.reward)}"
-            say(f"\nRow {each.row}, {name}: {verdict}" + (f" ({each.reason})" if each.reason else ""))
-            say(f"  prompt    {_short(each.prompt)}")
+            yield Notice(
+                f"\nRow {each.row}, {name}: {verdict}" + (f" ({each.reason})" if each.reason else "")
+            )
+            yield Notice(f"  prompt    {_short(each.prompt)}")
             if outcomes is not trial.unscorable:
-                say(f"  response  {_short(each.response)}")
-    console.print()
+                yield Notice(f"  response  {_short(each.response)}")
+    yield Notice("")
     if (seconds := trial.seconds_per_prompt) is not None:
-        say(
+        yield Notice(
             f"A prompt of {count(trial.num_candidates, 'candidate')} takes {number(1000 * seconds)} ms, so 10,000 "
             f"prompts take {duration(10000 * seconds)} on one worker. Setup took {duration(trial.setup_seconds)}."
         )
     for note in trial.notes:
-        say(note)
+        yield Notice(note)
     problems = trial.problems(tolerance)
     for problem in problems:
-        say(problem, "red")
+        yield Notice(problem, "error")
     if not problems:
         verdict = f"No problem in more than {100 * tolerance:g}% of the rows"
         if trial.outcomes[GOLD].num_tried:
-            say(f"{verdict}.", "green")
+            yield Notice(f"{verdict}.", "success")
         else:
-            say(f"{verdict}, but no gold answer was tested.", "yellow")
+            yield Notice(f"{verdict}, but no gold answer was tested.", "warning")
 
 
 def _table(trial: Trial) -> Table:
-    table = Table(box=None, pad_edge=False)
-    table.add_column("response")
-    table.add_column("should", no_wrap=True)
-    for heading in ("tried", "passed", "errors", "mean"):
-        table.add_column(heading, justify="right", no_wrap=True)
-    table.add_column("reasons", overflow="fold")
-    for name, each in trial.outcomes.items():
-        table.add_row(
+    rows = [
+        (
             name,
             "pass" if name == GOLD else "fail",
             f"{each.num_tried:,}",
             f"{each.num_passed:,}" if each.num_judged else "-",
             f"{each.num_errors:,}",
             number(each.mean_reward),
-            Text(", ".join(f"{reason} ({rows:,})" for reason, rows in each.reasons.most_common(3))),
+            ", ".join(f"{reason} ({rows:,})" for reason, rows in each.reasons.most_common(3)),
         )
-    return table
+        for name, each in trial.outcomes.items()
+    ]
+    numeric = ("tried", "passed", "errors", "mean")
+    return Table(("response", "should", *numeric, "reasons"), rows, numeric, ("should", *numeric))
 
 
 def _short(text: str) -> str:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from rayflow.core.options import declared
 from rayflow.core.rows import Prompt
-from rayflow.rewards.base import reward_needs
-from rayflow.rewards.by_task import ByTaskReward
+from rayflow.pipeline.checks.trial import parts_of
 
 GOLD = "gold answer"
 TRUNCATED = "truncated"
@@ -27,20 +26,9 @@ class _GoldNeeds:
     gold_response: Callable[[Prompt], str | None] | None = None
 
 
-def reward_for(reward: Any, prompt: Prompt) -> Any:
-    """The reward of the prompt's task, where there are tasks."""
-    return reward_for(reward.reward_of(prompt), prompt) if isinstance(reward, ByTaskReward) else reward
-
-
-def _parts(reward: Any, prompt: Prompt) -> Iterator[Any]:
-    yield (reward := reward_for(reward, prompt))
-    for member in reward_needs(reward).members:
-        yield from _parts(member, prompt)
-
-
 def gold_responses(reward: Any, prompt: Prompt) -> list[str]:
     """The reward's own form of the right answer; else the target, and a short target in the usual marks too."""
-    for part in _parts(reward, prompt):
+    for part in parts_of(reward, prompt):
         if write := declared(_GoldNeeds, part).gold_response:
             return list(filter(None, [write(prompt)]))
     if not prompt.target:
@@ -70,7 +58,7 @@ def wrong_responses(reward: Any, prompt: Prompt, gold: str | None, other_gold: s
 
 
 def _runs_code(reward: Any, prompt: Prompt) -> bool:
-    return any(type(part).__module__.endswith("verifiers.code") for part in _parts(reward, prompt))
+    return any(type(part).__module__.endswith("verifiers.code") for part in parts_of(reward, prompt))
 
 
 def _program(head: str, functions: Sequence[str], body: str) -> str:

@@ -9,11 +9,9 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import numpy as np
-from rich.console import Console
-from rich.progress import track
 
 from rayflow.core.formatting import count
 from rayflow.core.options import build
@@ -22,11 +20,11 @@ from rayflow.endpoints.ledger import read_ledger, total
 from rayflow.endpoints.meter import Meter
 from rayflow.endpoints.scope import Account, charged_to
 from rayflow.errors import ConfigError, DataError, RewardError
-from rayflow.pipeline.score_row import checked_scoring
+from rayflow.pipeline.checks.trial import RewardTrial, reward_for
+from rayflow.pipeline.checks.trial_progress import Progress
 from rayflow.pipeline.stages.prompts import no_prompts
 from rayflow.rewards.base import close_reward, reward_needs
-from rayflow.rewards.functions.process import FunctionTimeoutError
-from rayflow.rewards.rule import position_warnings, tokenize_with
+from rayflow.rewards.rule import tokenize_with
 from rayflow.sources.read import DROPPED, read
 from rayflow.tools.try_reward import probes
 from rayflow.tools.try_reward.probes import GOLD, TRUNCATED
@@ -36,7 +34,6 @@ MAX_EXAMPLES = 3
 MAX_TIMEOUTS = 3
 """The trial ends after this many calls that hung, since each one costs its whole time limit."""
 TIMED_PROMPTS, TIMED_SECONDS = 10, 10.0
-PROGRESS_SECONDS = 10.0
 Item = TypeVar("Item")
 
 
@@ -129,7 +126,7 @@ class _Row(NamedTuple):
     gold: str | None
 
 
-def run_trial(subject: Subject, limit: int, num_candidates: int, progress: Console) -> Trial:
+def run_trial(subject: Subject, limit: int, num_candidates: int) -> Trial:
     """Try a reward on the first `limit` usable rows.
 
     Raises:
@@ -137,13 +134,13 @@ def run_trial(subject: Subject, limit: int, num_candidates: int, progress: Conso
         DataError: the data has no usable row.
     """
     with tempfile.TemporaryDirectory() as name, charged_to(Account(Path(name), Meter()), "try-reward", "all"):
-        trial = _run_trial(subject, limit, num_candidates, progress)
+        trial = _run_trial(subject, limit, num_candidates)
         if (spent := total(read_ledger(Path(name)))).requests:
             trial.notes.append(f"Spent on endpoints: {spent.sentence()}.")
     return trial
 
 
-def _run_trial(subject: Subject, limit: int, num_candidates: int, progress: Console) -> Trial:
+def _run_trial(subject: Subject, limit: int, num_candidates: int) -> Trial:
     reward = build("reward", subject.reward)
     if reward_needs(reward).relative:
         raise ConfigError(
@@ -156,17 +153,17 @@ def _run_trial(subject: Subject, limit: int, num_candidates: int, progress: Cons
     reward.setup()
     tokenize_with(reward, subject.model)
     trial.setup_seconds = time.monotonic() - start
+    tried = RewardTrial(reward)
     try:
-        rows = _scorable(reward, prompts, trial, progress)
-        for place, row in enumerate(_shown(rows, "Scoring", progress)):
-            if trial.num_timeouts >= MAX_TIMEOUTS:
-                return trial
-            _probe(reward, row, _other_gold(rows, place), trial)
-        trial.seconds_per_prompt = _seconds_per_prompt(reward, rows, num_candidates)
-        if rows:
-            trial.notes += position_warnings(reward, rows[0].prompt)
-            if gold_warnings := reward_needs(reward).gold_warnings:
-                trial.notes += gold_warnings([row.prompt for row in rows])
+        rows = _scorable(tried, prompts, trial)
+        for place, row in enumerate(_with_progress(rows, "Scored")):
+            if tried.num_timeouts < MAX_TIMEOUTS:
+                _probe(tried, row, _other_gold(rows, place), trial)
+        trial.num_timeouts = tried.num_timeouts
+        if trial.num_timeouts >= MAX_TIMEOUTS:
+            return trial
+        trial.seconds_per_prompt = _seconds_per_prompt(tried, rows, num_candidates)
+        trial.notes += tried.warnings(trial.source)
     finally:
         close_reward(reward)
     if rows and not trial.outcomes[GOLD].num_tried:
@@ -199,44 +196,36 @@ def _first_rows(subject: Subject, limit: int) -> tuple[list[Prompt], Counter[str
     return prompts, unreadable
 
 
-def _shown(items: Sequence[Item], what: str, console: Console) -> Iterator[Item]:
-    """The items, with a bar on a terminal and a line now and then elsewhere."""
-    if console.is_terminal:
-        yield from track(items, what, console=console, transient=True)
-        return
-    last = time.monotonic()
-    for done, item in enumerate(items):
-        if time.monotonic() - last > PROGRESS_SECONDS:
-            console.print(f"{what}: {done:,} of {count(len(items), 'row')}")
-            last = time.monotonic()
-        yield item
+def _with_progress(rows: Sequence[Item], verb: str) -> Iterator[Item]:
+    progress = Progress(verb, len(rows))
+    for row in rows:
+        yield row
+        progress.update(finished=1, running=0)
 
 
-def _scorable(reward: Any, prompts: Sequence[Prompt], trial: Trial, progress: Console) -> list[_Row]:
-    rows, check = [], reward_needs(reward).check_row
-    for number, prompt in enumerate(_shown(prompts, "Checking", progress), start=1):
-        try:
-            if check is not None:
-                check(prompt)
-            rows.append(_Row(number, prompt, _gold(reward, prompt, trial)))
-        except (RewardError, DataError) as error:
-            _count(trial.unscorable, _Row(number, prompt, None), "", None, str(error), None, True)
+def _scorable(tried: RewardTrial, prompts: Sequence[Prompt], trial: Trial) -> list[_Row]:
+    rows = []
+    for number, prompt in enumerate(_with_progress(prompts, "Checked"), start=1):
+        if (fault := tried.check_row(prompt)) is None:
+            try:
+                rows.append(_Row(number, prompt, _gold(tried, prompt)))
+            except (RewardError, DataError) as error:
+                fault = str(error)
+        if fault is not None:
+            _count(trial.unscorable, _Row(number, prompt, None), "", None, fault, None, True)
     return rows
 
 
-def _gold(reward: Any, prompt: Prompt, trial: Trial) -> str | None:
+def _gold(tried: RewardTrial, prompt: Prompt) -> str | None:
     """The form of the gold answer that scores best, since a function does not say which mark it looks for."""
-    forms = probes.gold_responses(reward, prompt)
-    is_verifier = reward_needs(probes.reward_for(reward, prompt)).verifier
+    forms = probes.gold_responses(tried.reward, prompt)
+    is_verifier = reward_needs(reward_for(tried.reward, prompt)).verifier
     best, highest = next(iter(forms), None), -math.inf
     for form in forms if len(forms) > 1 else ():
-        if trial.num_timeouts >= MAX_TIMEOUTS or (is_verifier and highest >= 1):
+        if tried.num_timeouts >= MAX_TIMEOUTS or (is_verifier and highest >= 1):
             break
-        try:
-            (value,) = checked_scoring(reward, prompt, [form]).rewards
-        except RewardError as error:  # counted with the probes, if no form does better
-            trial.num_timeouts += isinstance(error, FunctionTimeoutError)
-            continue
+        # An error gives NaN. It is counted with the probes, if no form does better.
+        (value,) = tried.score(prompt, [form]).rewards
         if value > highest:
             best, highest = form, value
     return best
@@ -258,27 +247,24 @@ def _final(text: str) -> list[str]:
     return text.replace("```", "").split()[-1:]
 
 
-def _probe(reward: Any, row: _Row, other_gold: str | None, trial: Trial) -> None:
-    is_verifier = reward_needs(probes.reward_for(reward, row.prompt)).verifier
+def _probe(tried: RewardTrial, row: _Row, other_gold: str | None, trial: Trial) -> None:
+    is_verifier = reward_needs(reward_for(tried.reward, row.prompt)).verifier
     responses = {} if row.gold is None else {GOLD: row.gold}
-    responses |= probes.wrong_responses(reward, row.prompt, row.gold, other_gold)
+    responses |= probes.wrong_responses(tried.reward, row.prompt, row.gold, other_gold)
     bar = 1.0 if is_verifier else None
     for name, response in responses.items():  # one at a time, so that an error is its own response's
+        attempt = tried.score(row.prompt, [response], np.array([name == TRUNCATED]))
         value: float | None = None
-        try:
-            scoring = checked_scoring(reward, row.prompt, [response], np.array([name == TRUNCATED]))
-            value, reason = float(scoring.rewards[0]), next(iter(scoring.reasons), "")
-            if not math.isfinite(value):
-                value, reason = None, "reward is not finite"
-        except RewardError as error:
-            reason = str(error)
-            trial.num_timeouts += isinstance(error, FunctionTimeoutError)
+        if math.isfinite(attempt.rewards[0]):
+            value, reason = float(attempt.rewards[0]), attempt.reasons[0]
+        else:
+            reason = str(attempt.error or "reward is not finite")
         passed = None if value is None or bar is None else value >= bar
         if name == GOLD and not is_verifier:
             bar = value
         is_wrong = value is None or passed is (name != GOLD)
         _count(trial.outcomes.setdefault(name, Outcomes()), row, response, value, reason, passed, is_wrong)
-        if trial.num_timeouts >= MAX_TIMEOUTS:
+        if tried.num_timeouts >= MAX_TIMEOUTS:
             return
 
 
@@ -305,16 +291,13 @@ def _count(
         outcomes.examples.append(Example(row.number, row.prompt.question, response, reward, reason))
 
 
-def _seconds_per_prompt(reward: Any, rows: Sequence[_Row], n: int) -> float | None:
+def _seconds_per_prompt(tried: RewardTrial, rows: Sequence[_Row], n: int) -> float | None:
     golds = [row.gold for row in reversed(rows) if row.gold is not None]
     seconds, end = [], time.monotonic() + TIMED_SECONDS
     for row in rows[:TIMED_PROMPTS]:
         start = time.monotonic()
         if start > end:
             break
-        try:
-            checked_scoring(reward, row.prompt, probes.candidates(row.gold, golds, n))
-        except RewardError:
-            continue
-        seconds.append(time.monotonic() - start)
+        if tried.score(row.prompt, probes.candidates(row.gold, golds, n)).error is None:
+            seconds.append(time.monotonic() - start)
     return float(np.median(seconds)) if seconds else None

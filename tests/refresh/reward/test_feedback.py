@@ -6,12 +6,13 @@ import random
 import pytest
 
 import rayflow
+from rayflow.cli.lineage import lineage_lines
 from rayflow.errors import ConfigError
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.operations import rollback_table
 from rayflow.refresh.reward.serving import in_service
 from rayflow.refresh.table.delta import PreferenceTable
-from rayflow.tools.lineage import lineage_lines, trace_row
+from rayflow.tools.table_lineage import trace_row
 from tests.pipeline.reward_helpers import reward_settings
 from tests.pipeline.rounds.scripted import WORDS, scripted_job
 

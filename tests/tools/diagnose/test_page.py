@@ -12,6 +12,9 @@ import pytest
 from rich.console import Console
 
 from rayflow.core import formatting as words
+from rayflow.core.events import emit_all
+from rayflow.terminal.listener import printing_to
+from rayflow.tools.diagnose.command import beta_findings
 from rayflow.tools.diagnose.estimate import Diagnosis, Sample, Settings, diagnose_rewards
 from rayflow.tools.diagnose.page import (
     Subject,
@@ -21,7 +24,6 @@ from rayflow.tools.diagnose.page import (
     lead,
     notes,
     page,
-    print_diagnosis,
     write_diagnosis,
 )
 from tests.report.test_drawing import count_marks
@@ -55,9 +57,10 @@ def found() -> Diagnosis:
     return example(own_beta=0.5, own_kind="rejection", own_accepted=8)
 
 
-def printed(diagnosis: Diagnosis) -> str:
+def printed(diagnosis: Diagnosis, width: int = 160) -> str:
     text = io.StringIO()
-    print_diagnosis(diagnosis, Console(file=text, width=160))
+    with printing_to(Console(file=text, width=width)):
+        emit_all(beta_findings(diagnosis))
     return text.getvalue()
 
 
@@ -126,9 +129,7 @@ def test_every_drawing_is_well_formed_and_holds_its_numbers(found):
 
 
 def test_the_table_fits_a_terminal_of_eighty_characters(found):
-    text = io.StringIO()
-    print_diagnosis(found, Console(file=text, width=80))
-    rows = text.getvalue().splitlines()[: len(found.points) + 2]
+    rows = printed(found, width=80).splitlines()[: len(found.points) + 2]
     assert rows[0].split()[0] == "beta" and rows[1].split()[0] == "SFT"
     assert [row.strip().removeprefix("→").split()[0] for row in rows[2:]] == [
         f"{p.beta:g}" for p in found.points

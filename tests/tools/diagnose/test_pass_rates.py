@@ -12,8 +12,10 @@ import pytest
 from rich.console import Console
 
 from rayflow.config import RunConfig, load_config
+from rayflow.core.events import emit_all
+from rayflow.terminal.listener import printing_to
+from rayflow.tools.diagnose.command import diagnose
 from rayflow.tools.diagnose.pass_rates import pass_rates
-from rayflow.tools.diagnose.read import diagnose
 from tests.pipeline.conftest import prompt_file, settings  # noqa: F401
 from tests.pipeline.helpers import tables
 from tests.pipeline.test_resample import finish
@@ -52,7 +54,8 @@ def test_partly_right_answers_are_wrong_but_may_give_a_pair() -> None:
 def diagnosed(config: RunConfig) -> tuple[dict, str, str]:
     """The numbers, the page and what was printed."""
     text = io.StringIO()
-    diagnose(config.root, Console(file=text, width=200))
+    with printing_to(Console(file=text, width=200)):
+        emit_all(diagnose(config.root))
     page = (config.root / "diagnose.html").read_text()
     return json.loads((config.root / "diagnose.json").read_text()), page, text.getvalue()
 

@@ -19,7 +19,8 @@ from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages import beta
 from rayflow.pipeline.stages.beta import reward_batches
 from rayflow.tools.diagnose import estimate
-from rayflow.tools.diagnose.read import diagnose_run, draw_sample, make_rule, subject
+from rayflow.tools.diagnose.command import subject
+from rayflow.tools.diagnose.read import diagnose_run, draw_sample, make_rule
 from tests.pipeline.conftest import NUM_PROMPTS
 from tests.pipeline.helpers import data_plan, run_data, tables
 
