@@ -2,24 +2,41 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
-_EVALUATION_PREFIXES = ("evaluate", "eval", "policy", "baseline", "verdict", "compare", "kl", "side")
-_SIDES = {"policy": "policy", "baseline": "baseline", "sft": "baseline", "target": "baseline"}
+_PURPOSES = {
+    "valid-.+": "validation",
+    "bench-.+": "benchmark",
+    "drift-.+": "drift",
+    "stay-.+": "stay_close",
+    "(eval|policy|baseline|original|verdict|compare|kl)-.+|evaluate|measure|side-by-side": "evaluation",
+}
+_PART = "(?:eval|valid|drift|stay|bench-.+)"
+_TASKS = {
+    f"(?:{_PART}-)?prompts": "read",
+    "sample-.+": "source",
+    r"sample|resample-\d+|kl-sample": "sample",
+    r"score|rescore-\d+|eval-judge|side-by-side|(?:eval-|valid-|original-)?compare(?:-.+)?": "score",
+    "range|beta|select|pair": "select",
+    "train": "train",
+    "evaluate|drift-kl|(?:valid-|original-)?verdict(?:-.+)?|valid-(?:best-)?result(?:-.+)?|bench-.+-result": "result",
+    "(?P<side>policy|baseline|original)-(?:sample|responses|encode)": "sample",
+    "(?P<side>policy|baseline|original)-score(?:-.+)?": "score",
+    r"(?:eval|valid)-score-(?P<side>[a-z]+)(?:-.+)?": "score",
+    f"{_PART}-score-(?P<side>[a-z]+)": "score",
+    f"{_PART}-(?:sample|encode)-(?P<side>[a-z]+)": "sample",
+    "bench-.+-result-.+-(?P<side>original)": "result",
+}
+"""The first pattern that matches counts."""
+_SIDES = {"sft": "baseline", "target": "baseline", "start": "baseline", "trained": "policy", "best": "policy"}
 
 
 def role_from_name(name: str) -> dict[str, Any]:
-    """As many fields of a role as `rayflow lineage` needs. A new stage needs no case here."""
-    first, *others = name.split("-")
-    if first in ("valid", "bench"):
-        return {"task": "measure", "purpose": "validation" if first == "valid" else "benchmark"}
-    if first == "original":
-        return {"task": "measure", "purpose": "evaluation", "side": "original"}
-    if first not in _EVALUATION_PREFIXES:
-        return {"task": "source" if first == "sample" and others else "prepare"}
-    if first in ("evaluate", "verdict"):
-        return {"task": "result", "purpose": "evaluation"}
-    if name == "eval-prompts":
-        return {"task": "read", "purpose": "evaluation"}
-    side = _SIDES.get(others[-1] if first == "eval" else first, "")
-    return {"task": "score" if others[0] == "score" else "sample", "purpose": "evaluation", "side": side}
+    """The fields of a role. A new stage needs no case here."""
+    purpose = next((each for pattern, each in _PURPOSES.items() if re.fullmatch(pattern, name)), "training")
+    for pattern, task in _TASKS.items():
+        if match := re.fullmatch(pattern, name):
+            side = match.groupdict().get("side") or ("original" if name.startswith("original-") else "")
+            return {"task": task, "purpose": purpose, "side": _SIDES.get(side, side)}
+    return {"task": "prepare" if purpose == "training" else "measure", "purpose": purpose}

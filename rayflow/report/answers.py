@@ -17,6 +17,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.prompt_format import first_prompts
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.report.charts import Axis, Chart, Figure, Point, Series
+from rayflow.report.compared import compared_stages
 from rayflow.rewards.verifiers.exact import ExactVerifier
 from rayflow.storage.artifact import each_shard
 
@@ -117,7 +118,7 @@ def answers_section(plan: Plan, rows: Sequence[Answered]) -> AnswersSection | No
 
 
 def _confidence(plan: Plan, rows: Sequence[Answered]) -> list[Kept]:
-    sources = [plan.artifacts["eval-sample-policy"]]
+    sources = [plan.artifacts[compared_stages(plan.roles, "evaluation").responses["policy"]]]
     logprobs = {
         row.prompt_id: row.logprobs for i in each_shard(sources) for row in read_rows(sources, i, Candidates)
     }

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
-from fnmatch import fnmatchcase
 from typing import Any
 
 import numpy as np
@@ -17,7 +16,9 @@ from rayflow.core.seeds import rng
 from rayflow.core.stats import bootstrap_mean
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.pipeline.stages.measure import MeasureStage
 from rayflow.pipeline.stages.rubric import CriterionWeights, on_same_criteria
+from rayflow.report.compared import compared_stages
 from rayflow.storage.artifact import each_shard
 
 SHOWN = 30
@@ -144,23 +145,26 @@ class _Tally:
 def criteria_sections(plan: Plan) -> tuple[CriteriaSection, ...]:
     """One section for each reward of a run or an evaluation that has a judge and has scored something."""
 
-    def stage(*patterns: str) -> str | None:
-        for name, each in plan.stages.items():
-            if any(fnmatchcase(name, pattern) for pattern in patterns) and plan.artifacts[name].committed:
-                return name if each.writes is not None and issubclass(each.writes, Criteria) else None
-        return None
+    def stage(name: str | None) -> str | None:
+        if name not in plan.stages or not plan.artifacts[name].committed:
+            return None
+        writes = plan.stages[name].writes
+        return name if writes is not None and issubclass(writes, Criteria) else None
 
     config = plan.config
     sides: dict[str, tuple[str | None, str | None, str | None]] = {}
     confidence = 0.95
     if isinstance(config, RunConfig):
         confidence = config.evaluate.confidence
-        sides[""] = stage("score"), stage("eval-score-sft", "eval-score-target"), stage("eval-score-policy")
-    elif isinstance(config, EvaluateConfig):
+        held_out = compared_stages(plan.roles, "evaluation").scores
+        sides[""] = stage("score"), stage(held_out.get("baseline")), stage(held_out.get("policy"))
+    elif isinstance(config, EvaluateConfig) and isinstance(
+        measure := plan.stages.get("measure"), MeasureStage
+    ):
         confidence = config.interval.confidence
         sides = {
-            name: (None, stage(f"baseline-score-{name}"), stage(f"policy-score-{name}"))
-            for name in config.rewards
+            name: (None, stage(verdict.baseline[-1]), stage(verdict.policy[-1]))
+            for name, verdict in measure.verdicts.items()
         }
     sections = (_section(plan, name, stages, confidence) for name, stages in sides.items() if any(stages))
     return tuple(section for section in sections if section.criteria)

@@ -21,6 +21,7 @@ from rayflow.evaluation.paired import widened
 from rayflow.evaluation.win_rate import compare
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.report.compared import compared_stages
 from rayflow.report.samples import Sample
 from rayflow.rewards.base import RewardNeeds
 from rayflow.rewards.guards import Guards
@@ -30,12 +31,6 @@ from rayflow.storage.artifact import Artifact, each_shard
 
 Pair = tuple[Answered, Answered]
 """The policy's and the baseline's responses to one prompt."""
-_SIDES = {
-    "score": "candidates",
-    "eval-score-sft": "before",
-    "eval-score-target": "before",
-    "eval-score-policy": "after",
-}
 
 
 @dataclass(frozen=True)
@@ -114,7 +109,9 @@ def gains_section(plan: Plan, needs: RewardNeeds, pairs: Sequence[Pair]) -> Gain
         return None  # its only reason is a missing answer, which the section on criteria counts
     config = plan.config
     assert isinstance(config, RunConfig)
-    scores = {side: plan.artifacts[name] for name, side in _SIDES.items() if name in plan.artifacts}
+    held_out = compared_stages(plan.roles, "evaluation").scores
+    names = {"candidates": "score", "before": held_out.get("baseline"), "after": held_out.get("policy")}
+    scores = {side: plan.artifacts[name] for side, name in names.items() if name in plan.artifacts}
     scores = {side: artifact for side, artifact in scores.items() if artifact.committed}
     counted = {
         side: Counter(each for row in _rows(stored) for each in row.reasons)

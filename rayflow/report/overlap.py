@@ -12,6 +12,7 @@ from rayflow.core import formatting as words
 from rayflow.core.rows import Prompt, Responses, Row
 from rayflow.pipeline.stages.base import Stage, read_rows, read_table
 from rayflow.pipeline.stages.reward_model import name_of
+from rayflow.pipeline.stages.role import Role
 from rayflow.storage.artifact import Artifact, each_shard
 
 _LEARNED = "the policy was trained on them, so"
@@ -23,8 +24,12 @@ CONSEQUENCES = {
 """Of prompts that the first part has in common with the second."""
 _KIND_OF_PROMPTS = {"train": "training", "validation": "validation", "evaluation": "held-out"}
 
-_PROMPTS = {"train": "prompts", "validation": "valid-prompts", "evaluation": "eval-prompts"}
-"""The stage that stores each part of `prompts`."""
+_PARTS = {
+    Role("read"): "train",
+    Role("read", "validation"): "validation",
+    Role("read", "evaluation"): "evaluation",
+}
+"""The part of the block `prompts` that a stage stores."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,8 +71,8 @@ def overlaps(done: Mapping[str, Artifact], stages: Mapping[str, Stage]) -> tuple
         done: the run's finished artifacts, by name.
         stages: what wrote them.
     """
-    there = {part: name for part, name in _PROMPTS.items() if name in done}
-    if "validation" in there and stages["valid-prompts"].inputs:  # set aside, and not trained on
+    there = {_PARTS[stages[name].role]: name for name in done if stages[name].role in _PARTS}
+    if "validation" in there and stages[there["validation"]].inputs:  # set aside, and not trained on
         del there["validation"]
     if len(there) < 2:
         return ()

@@ -17,8 +17,11 @@ from rayflow.pipeline.plan import stored_stages
 from rayflow.pipeline.result import result_round
 from rayflow.pipeline.rounds.history import REWARD, SECONDS, START, History, Result, read_history, round_name
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.pipeline.stages.role import Purpose
+from rayflow.pipeline.stored_roles import read_roles
 from rayflow.pipeline.verdict.record import StoredVerdict, read_verdict
 from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
+from rayflow.report.compared import compared_stages
 from rayflow.report.method_name import method_fact
 from rayflow.report.page import (
     SCHEMA_VERSION,
@@ -41,11 +44,6 @@ NUM_PROMPTS = 6
 """Whose responses are followed through the rounds."""
 _MEASURING_FRACTION = 0.2
 _ROUNDING = 1e-9
-_STAGES = {
-    "validation": ("valid-prompts", "valid-{}-start", "valid-{}-trained"),
-    "evaluation": ("eval-prompts", "eval-{}-sft", "eval-{}-policy"),
-}
-"""The prompts on which rounds are compared, and the stages of the starting model and of the trained one."""
 
 
 @dataclass(frozen=True)
@@ -193,7 +191,7 @@ def _summary(folder: Place, name: str = SUMMARY) -> dict[str, Any]:
     return read_json(folder / name) if (folder / name).is_file() else {}
 
 
-def _part(history: History) -> str:
+def _part(history: History) -> Purpose:
     return "evaluation" if history.validation is None else "validation"
 
 
@@ -416,12 +414,11 @@ def _span(first: int, last: int) -> str:
 
 def _followed(root: Place, history: History, result: int) -> list[FollowedPrompt]:
     """The first prompts, which nobody has picked."""
-    prompts_stage, of_start, of_trained = _STAGES[_part(history)]
     responses: dict[str, list[tuple[int, str, float | None]]] = {}
     texts: dict[str, str] = {}
     for number in (START, *history.results):
-        stages, pattern = stored_stages(root / round_name(number or 1)), of_trained if number else of_start
-        for row, reward in _first_rows(stages, prompts_stage, pattern):
+        run, side = root / round_name(number or 1), "policy" if number else "baseline"
+        for row, reward in _first_rows(run, _part(history), side):
             texts[row.prompt_id] = row.messages[0]["content"] if len(row.messages) == 1 else row.text
             responses.setdefault(row.prompt_id, []).append((number, row.responses[0], reward))
     followed = []
@@ -434,14 +431,14 @@ def _followed(root: Place, history: History, result: int) -> list[FollowedPrompt
     return followed
 
 
-def _first_rows(
-    stages: dict[str, list[Place]], prompts: str, pattern: str
-) -> list[tuple[Responses, float | None]]:
+def _first_rows(run: Place, purpose: Purpose, side: str) -> list[tuple[Responses, float | None]]:
     """Of a model's first shard, each with its first response's reward. Empty for a round that was not measured."""
-    names = (prompts, pattern.format("sample"), pattern.format("score"))
-    if not (names[0] in stages and names[1] in stages):
+    folders = {name: each[-1] for name, each in stored_stages(run).items()}
+    stages = compared_stages(read_roles(run, sorted(folders, key=lambda name: folders[name].name)), purpose)
+    if stages.prompts is None or side not in stages.responses:
         return []
-    sources = [Artifact(stages[name][-1]) for name in names if name in stages]
+    names = (stages.prompts, stages.responses[side], stages.scores.get(side))
+    sources = [Artifact(folders[name]) for name in names if name]
     try:
         rows = read_rows(sources[:2], 0, Responses)
         scored = read_rows(sources[2:], 0, Scores) if sources[2:] else []

@@ -107,8 +107,8 @@ def trace(folder: Place, text: str) -> dict[str, Any]:
         if learned and path.candidates
         else held_out(asked, roles, path.prompt, path.candidates, _candidate)
     )
-    trained = next((a for a in stages if a.name == "train" and a.identity), None)
-    validation = next((a for a in stages if a.name == "valid-prompts" and a.identity), None)
+    trained = next((a for a in stages if roles[a.name].task == "train" and a.identity), None)
+    validation = next((a for a in stages if roles[a.name] == Role("read", "validation") and a.identity), None)
     # Only prompts that were set aside have an input stage, and training skips only those.
     set_aside = validation and validation.identity.get("inputs") and _find(validation, path.prompt)
     if set_aside:

@@ -28,6 +28,7 @@ from rayflow.viewer.dataset import (
     StoredRow,
     other_scores_of,
     scores_of,
+    user_given_name,
 )
 
 SOURCE_COLUMNS = (SOURCE_COLUMN, "source", "data_source")
@@ -255,8 +256,7 @@ def _responses(
         for place, values in enumerate(scores.get("component_rewards", ()))
     ]
     rewards += [
-        (stage.partition("-score-")[2], other["rewards"])
-        for stage, other in row.get(other_scores_of(side), ())
+        (user_given_name(stage), other["rewards"]) for stage, other in row.get(other_scores_of(side), ())
     ]
     found = [
         Response(
@@ -290,7 +290,7 @@ def _unmerged_sources(row: StoredRow) -> Columns:
     merged: Columns = {}
     for stage, columns in row.get(SOURCES, ()):
         count = len(columns["responses"])
-        named: Columns = {"origins": [stage.removeprefix("sample-")] * count} | columns
+        named: Columns = {"origins": [user_given_name(stage)] * count} | columns
         for name in ("responses", "thoughts", "finish_reasons", "num_tokens", "origins", "origin_models"):
             merged.setdefault(name, []).extend(named.get(name) or [None] * count)
     return merged

@@ -1,11 +1,10 @@
-"""The datasets of a run, an evaluation or a reward model's training, by the names of its stages."""
+"""The datasets of a run, an evaluation or a reward model's training, by the roles of its stages."""
 
 from __future__ import annotations
 
 import contextlib
 import json
-import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from itertools import accumulate
 
@@ -15,6 +14,8 @@ import pyarrow.compute as pc
 from rayflow.core import formatting as words
 from rayflow.core.outcomes import RIGHT_REWARD
 from rayflow.errors import ArtifactError
+from rayflow.pipeline.stages.role import ComparedModel, Purpose, Role
+from rayflow.report.compared import compared_stages
 from rayflow.runtime.threads import ahead
 from rayflow.storage.artifact import NUM_OTHER_SPLIT
 from rayflow.storage.paths import width_of
@@ -36,6 +37,7 @@ from rayflow.viewer.dataset import (
     StoredRow,
     other_scores_of,
     scores_of,
+    user_given_name,
 )
 from rayflow.viewer.groups import source_of
 from rayflow.viewer.stages import StoredStage
@@ -44,94 +46,108 @@ _ONE_SIDE = {CANDIDATES: ""}
 _TRAINED = {BEFORE: "Before", AFTER: "After"}
 _COMPARED = {BEFORE: "Baseline", AFTER: "Policy"}
 _SAMPLED_SHARDS = 8
-_REWARD_STAGE = re.compile(r"(?:policy-score|baseline-score|compare|verdict)-(.+)")
+_SIDES: tuple[tuple[str, ComparedModel], ...] = ((BEFORE, "baseline"), (AFTER, "policy"))
+_JUDGE_STAGE = "side-by-side"
+
+Stages = Mapping[str, StoredStage]
 
 
-def datasets_of(stages: Mapping[str, StoredStage], is_evaluation: bool) -> list[StageDataset]:
+def datasets_of(stages: Stages, is_evaluation: bool) -> list[StageDataset]:
     """The datasets whose prompts are begun."""
-    found = _comparisons(stages) if is_evaluation else [_training(stages), *_held_out(stages)]
-    for name in stages:
-        if match := re.fullmatch(r"(bench-(.+))-prompts", name):
-            found.append(_benchmark(stages, match[1], match[2]))
-    return [each for each in found if PROMPTS in each.roles]
-
-
-def _training(stages: Mapping[str, StoredStage]) -> StageDataset:
-    is_given = PROMPTS in stages and stages[PROMPTS].identity.get("rows") != "Prompt"
-    given = "prompts|encode" if is_given else "encode"
-    is_merged = "sample" in stages and stages["sample"].manifest is not None
-    patterns = {
-        PROMPTS: "prompts",
-        SOURCES: "" if is_merged else "sample-.+",
-        CANDIDATES: rf"{given}|sample|resample-\d+",
-        scores_of(CANDIDATES): rf"{given}|score|rescore-\d+",
-        SELECT: "select",
-        PAIR: f"{given}|pair" if is_given else "pair",
-    }
-    return StageDataset(stages, "train", "Training", _ONE_SIDE, patterns, "(?!eval-|valid-|bench-).+")
-
-
-def _held_out(stages: Mapping[str, StoredStage]) -> list[StageDataset]:
-    if "eval-prompts" in stages and stages["eval-prompts"].identity.get("rows") != "Prompt":
-        judged = "eval-prompts|eval-judge"  # a reward model's held-out preferences
-        roles = {PROMPTS: "eval-prompts", CANDIDATES: judged, scores_of(CANDIDATES): judged, PAIR: judged}
-        return [StageDataset(stages, "held-out", "Held-out", _ONE_SIDE, roles)]
-
-    def patterns(part: str) -> dict[str, str]:
-        return {
-            PROMPTS: f"{part}-prompts",
-            BEFORE: f"{part}-(sample-sft|encode-target)",
-            scores_of(BEFORE): f"{part}-score-(sft|target)",
-            AFTER: f"{part}-sample-policy",
-            scores_of(AFTER): f"{part}-score-policy",
-        }
-
-    validation = StageDataset(
-        stages, "validation", "Validation", {BEFORE: "Baseline"}, patterns("valid"), "valid-.+"
+    datasets = (
+        _comparisons(stages) if is_evaluation else [_training(stages), _held_out(stages), _validation(stages)]
     )
-    if "valid-sample-start" in stages:  # a round
-        roles = {PROMPTS: "valid-prompts", VERDICT: "valid-compare-trained|valid-result"}
-        for side, model in ((BEFORE, "start"), (AFTER, "trained")):
-            roles |= {side: f"valid-sample-{model}", scores_of(side): f"valid-score-{model}"}
-        validation = StageDataset(stages, "validation", "Validation", _TRAINED, roles, "valid-.+")
-    sides = _TRAINED | ({BEFORE: "Target"} if "eval-encode-target" in stages else {})
-    return [
-        StageDataset(
-            stages,
-            "held-out",
-            "Held-out",
-            sides,
-            patterns("eval") | {VERDICT: "eval-compare|evaluate"},
-            "eval-.+",
-        ),
-        validation,
-    ]
+    datasets += [_benchmark(stages, prompts) for prompts in _with_role(stages, Role("read", "benchmark"))]
+    return [each for each in datasets if PROMPTS in each.roles]
 
 
-def _comparisons(stages: Mapping[str, StoredStage]) -> list[StageDataset]:
+def _with_role(stages: Stages, role: Role) -> list[str]:
+    return [name for name, stage in stages.items() if stage.role == role]
+
+
+def _with_purpose(stages: Stages, purpose: Purpose) -> list[str]:
+    return [name for name, stage in stages.items() if stage.role.purpose == purpose]
+
+
+def _with_responses(stages: Stages, prompts: Sequence[str]) -> list[str]:
+    """The stages of prompts whose rows bring their own responses."""
+    return [name for name in prompts if stages[name].identity.get("rows") != "Prompt"]
+
+
+def _training(stages: Stages) -> StageDataset:
+    prompts, sampled = _with_role(stages, Role("read")), _with_role(stages, Role("sample"))
+    with_responses = _with_responses(stages, prompts)
+    is_merged = bool(sampled) and stages[sampled[0]].manifest is not None
+    names = {
+        PROMPTS: prompts,
+        SOURCES: [] if is_merged else _with_role(stages, Role("source")),
+        CANDIDATES: [*with_responses, "encode", *sampled],
+        scores_of(CANDIDATES): [*with_responses, "encode", *_with_role(stages, Role("score"))],
+        SELECT: ["select"],
+        PAIR: [*with_responses, "encode", "pair"] if with_responses else ["pair"],
+    }
+    return StageDataset(stages, "train", "Training", _ONE_SIDE, names, _with_purpose(stages, "training"))
+
+
+def _held_out(stages: Stages) -> StageDataset:
+    if preferences := _with_responses(
+        stages, _with_role(stages, Role("read", "evaluation"))
+    ):  # of a reward model
+        judged = preferences + _with_role(stages, Role("score", "evaluation"))
+        names = {PROMPTS: preferences, CANDIDATES: judged, scores_of(CANDIDATES): judged, PAIR: judged}
+        return StageDataset(stages, "held-out", "Held-out", _ONE_SIDE, names)
+    names = _compared(stages, "evaluation")
+    is_target = any(stages[name].identity.get("answers") == "target" for name in names[BEFORE])
+    sides = _TRAINED | ({BEFORE: "Target"} if is_target else {})
+    return StageDataset(stages, "held-out", "Held-out", sides, names, _with_purpose(stages, "evaluation"))
+
+
+def _validation(stages: Stages) -> StageDataset:
+    names = _compared(stages, "validation")
+    # A search keeps its candidates' responses in directories of their own, so only a round has both sides.
+    sides = _TRAINED if names[AFTER] else {BEFORE: "Baseline"}
+    return StageDataset(stages, "validation", "Validation", sides, names, _with_purpose(stages, "validation"))
+
+
+def _compared(stages: Stages, purpose: Purpose) -> dict[str, list[str]]:
+    compared = compared_stages({name: stage.role for name, stage in stages.items()}, purpose)
+    names = {PROMPTS: compared.prompts}
+    for side, model in _SIDES:
+        names |= {side: compared.responses.get(model), scores_of(side): compared.scores.get(model)}
+    return {role: [name] if name else [] for role, name in names.items()} | {VERDICT: compared.verdicts}
+
+
+def _comparisons(stages: Stages) -> list[StageDataset]:
     """One dataset for each reward of an evaluation."""
-    rewards = list(dict.fromkeys(match[1] for name in stages if (match := _REWARD_STAGE.fullmatch(name))))
-    found = []
-    for reward in rewards or [""]:
-        name = re.escape(reward)
-        patterns = {PROMPTS: "prompts", VERDICT: f"(compare|verdict)-{name}", JUDGE: "side-by-side"}
-        for side, stored in ((BEFORE, "baseline"), (AFTER, "policy")):
-            patterns[side] = f"{stored}-(sample|responses|encode)"
-            patterns[scores_of(side)] = f"{stored}-score-{name}"
-            patterns[other_scores_of(side)] = f"{stored}-score-(?!{name}$).+"
+    # Without stored roles, nothing tells an evaluation's prompts from those of a training.
+    prompts = _with_role(stages, Role("read", "evaluation")) or _with_role(stages, Role("read"))
+    evaluated = _with_purpose(stages, "evaluation")
+    rewards = {
+        name: user_given_name(name)
+        for name in evaluated
+        if stages[name].role.task in ("score", "result") and name != _JUDGE_STAGE
+    }
+    datasets = []
+    for reward in dict.fromkeys(rewards.values()) or [""]:
+        verdicts = [name for name in rewards if rewards[name] == reward and not stages[name].role.side]
+        names = {PROMPTS: prompts, VERDICT: verdicts, JUDGE: [_JUDGE_STAGE]}
+        for side, model in _SIDES:
+            scores = _with_role(stages, Role("score", "evaluation", model))
+            names[side] = _with_role(stages, Role("sample", "evaluation", model))
+            names[scores_of(side)] = [name for name in scores if rewards[name] == reward]
+            names[other_scores_of(side)] = [name for name in scores if rewards[name] != reward]
         key, title = (
             (f"comparison-{reward}", f"Comparison by {reward}") if reward else ("comparison", "Comparison")
         )
-        found.append(StageDataset(stages, key, title, _COMPARED, patterns, "(?!bench-).+"))
-    return found
+        datasets.append(StageDataset(stages, key, title, _COMPARED, names, evaluated))
+    return datasets
 
 
-def _benchmark(stages: Mapping[str, StoredStage], prefix: str, name: str) -> StageDataset:
-    start = re.escape(prefix)
-    patterns = {PROMPTS: f"{start}-prompts"}
-    for side, stored in ((BEFORE, "baseline"), (AFTER, "policy")):
-        patterns |= {side: f"{start}-sample-{stored}", scores_of(side): f"{start}-score-{stored}"}
-    return StageDataset(stages, prefix, name, _TRAINED, patterns, result=stages.get(f"{prefix}-result"))
+def _benchmark(stages: Stages, prompts: str) -> StageDataset:
+    own = {name: stage for name, stage in stages.items() if prompts in (name, *stage.identity["inputs"])}
+    names = _compared(own, "benchmark")
+    result, title = next((own[name] for name in names.pop(VERDICT)), None), user_given_name(prompts)
+    return StageDataset(stages, f"bench-{title}", title, _TRAINED, names, result=result)
 
 
 class StageDataset(Dataset):
@@ -140,31 +156,29 @@ class StageDataset(Dataset):
     Args:
         stages: all of the job.
         key, title, sides: see `Dataset`.
-        patterns: for each role, a regular expression for the names of its stages.
-        also_failing: the same for stages of which only the failures are shown.
+        names: for each role of a file, the names of its stages. Those that the job lacks are skipped.
+        also_failing: stages of which only the failures are shown.
         result: a benchmark's last stage.
     """
 
     def __init__(
         self,
-        stages: Mapping[str, StoredStage],
+        stages: Stages,
         key: str,
         title: str,
         sides: dict[str, str],
-        patterns: dict[str, str],
-        also_failing: str = "",
+        names: Mapping[str, Collection[str]],
+        also_failing: Collection[str] = (),
         result: StoredStage | None = None,
     ) -> None:
-        def matching(pattern: str) -> list[StoredStage]:
-            return [stage for name, stage in stages.items() if re.fullmatch(pattern, name)]
+        def named(wanted: Collection[str]) -> list[StoredStage]:
+            return [stage for name, stage in stages.items() if name in wanted]
 
         self.key, self.title, self.sides, self._result = key, title, sides, result
-        self._stages = {role: found for role, pattern in patterns.items() if (found := matching(pattern))}
+        self._stages = {role: found for role, wanted in names.items() if (found := named(wanted))}
         self.roles = self._stages.keys()
         self.failing = [
-            stage
-            for stage in matching("|".join((*patterns.values(), also_failing)))
-            if stage.may_have_failures
+            stage for stage in named({*also_failing}.union(*names.values())) if stage.may_have_failures
         ]
         minimum = result.identity.get("min_reward") if result else None
         self.right_reward = RIGHT_REWARD if minimum is None else minimum

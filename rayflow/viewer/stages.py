@@ -6,7 +6,7 @@ Building a `Plan` would import the user's plug-ins and look for the models. Neit
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -14,12 +14,14 @@ from typing import Any
 import pyarrow as pa
 
 from rayflow.errors import ArtifactError
+from rayflow.pipeline.stages.role import Role
+from rayflow.pipeline.stored_roles import read_roles
 from rayflow.runtime.threads import ahead
 from rayflow.storage.artifact import COPYING, Artifact, Marker, fingerprint, read_stored, remedy
 from rayflow.storage.paths import Place, names_in, width_of
 
 STAGE_DIRECTORY = re.compile(r"\d{2,}-.+")
-_FURTHER_DRAW = re.compile(r"re(sample|score)-\d+")
+_FURTHER_DRAW = (Role("sample"), Role("score"))
 
 
 @dataclass(frozen=True)
@@ -36,6 +38,7 @@ class StoredStage:
     description: dict[str, Any]
     manifest: dict[str, Any] | None
     begun: int
+    role: Role
 
     @property
     def name(self) -> str:
@@ -113,7 +116,9 @@ def read_stages(root: Place, only: str = "") -> dict[str, StoredStage]:
         filter(STAGE_DIRECTORY.fullmatch, names_in(root)), key=lambda name: int(name.split("-")[0])
     )
     names = [name for name in names if only in ("", name.partition("-")[2])]
-    found = [each for each in ahead(_read_stage, (root / name for name in names), width_of(root)) if each]
+    roles = read_roles(root, (Artifact(root / name).name for name in names))
+    read = ahead(lambda name: _read_stage(root / name, roles), names, width_of(root))
+    found = [each for each in read if each]
     newest = {each.name: each for each in sorted(found, key=lambda each: each.begun)}
     replaced = {fingerprint(each.identity) for each in found if each is not newest[each.name]}
     replaced -= {fingerprint(each.identity) for each in newest.values()}
@@ -126,7 +131,7 @@ def read_stages(root: Place, only: str = "") -> dict[str, StoredStage]:
     return {name: each for name, each in stages.items() if not (select and _is_unused_draw(each, select))}
 
 
-def _read_stage(directory: Place) -> StoredStage | None:
+def _read_stage(directory: Place, roles: Mapping[str, Role]) -> StoredStage | None:
     try:
         begun = (directory / "stage.json").stat().st_mtime_ns
     except (FileNotFoundError, NotADirectoryError):
@@ -135,11 +140,9 @@ def _read_stage(directory: Place) -> StoredStage | None:
     manifest = read_stored(directory / "manifest.json") if artifact.committed else None
     if manifest is None and (directory / COPYING).is_file():
         return None
-    return StoredStage(artifact, read_stored(directory / "stage.json"), manifest, begun)
+    return StoredStage(artifact, read_stored(directory / "stage.json"), manifest, begun, roles[artifact.name])
 
 
 def _is_unused_draw(stage: StoredStage, select: StoredStage) -> bool:
-    is_older = stage.begun < select.begun
-    return (
-        bool(_FURTHER_DRAW.fullmatch(stage.name)) and is_older and stage.name not in select.identity["inputs"]
-    )
+    is_further = stage.role in _FURTHER_DRAW and stage.name not in ("sample", "score")
+    return is_further and stage.begun < select.begun and stage.name not in select.identity["inputs"]

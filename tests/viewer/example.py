@@ -167,5 +167,7 @@ def write_evaluation(root: Path) -> Path:
         stages |= dict.fromkeys((f"{side}-score-gold", f"bench-gsm8k-score-{side}"), (Scores, scores(right)))
     stages["side-by-side"] = (SideBySideVerdicts, judged)
     for place, (name, (record, rows)) in enumerate(stages.items(), start=1):
-        write_stage(root / f"{place:02d}-{name}", record, rows, identity={"rows": "Prompt"})
+        prompts_stage = "bench-gsm8k-prompts" if name.startswith("bench-") else "prompts"
+        identity = {"rows": "Prompt"} if record is Prompt else {"inputs": {prompts_stage: "fingerprint"}}
+        write_stage(root / f"{place:02d}-{name}", record, rows, identity=identity)
     return root

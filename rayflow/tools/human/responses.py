@@ -24,6 +24,7 @@ from rayflow.pipeline.stages.evaluate import EvaluateStage, paired
 from rayflow.pipeline.stages.measure import answered_rows
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.report.compared import compared_stages
 from rayflow.report.samples import draw
 from rayflow.storage.artifact import each_shard
 from rayflow.storage.paths import Place
@@ -143,14 +144,8 @@ def _baseline(plan: Plan) -> str | None:
 
 def _answers(plan: Plan) -> Sequence[tuple[Answers, Answers]]:
     """(policy, baseline) of all prompts that both sides answered, with their rewards where a run has them."""
-    sides = [
-        next((name for name in names if name in plan.stages), None)
-        for names in (
-            ("prompts",) if "measure" in plan.stages else ("eval-prompts",),
-            ("policy-sample", "policy-encode", "eval-sample-policy"),
-            ("baseline-sample", "baseline-encode", "eval-sample-sft", "eval-encode-target"),
-        )
-    ]
+    stages = compared_stages(plan.roles, "evaluation")
+    sides = [stages.prompts, stages.responses.get("policy"), stages.responses.get("baseline")]
     if None in sides:
         raise ArtifactError(
             f"{plan.config.root} has no two models to compare: it has no evaluation prompts, or trains a reward "
