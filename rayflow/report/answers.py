@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 
@@ -50,6 +51,15 @@ class AnswersSection:
     labels: Classification | None
     untested: tuple[str, ...] = ()
     confidence: Sequence[Kept] = ()
+
+    def section_values(self) -> dict[str, Any]:
+        """What the page shows beyond the summary's numbers."""
+        return {
+            "lead": self.lead,
+            "matrix": self.matrix if self.labels else None,
+            "figures": self.figures if self.confidence else [],
+            "wrong": self.wrong,
+        }
 
     @property
     def figures(self) -> list[Figure]:

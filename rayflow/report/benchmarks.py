@@ -15,7 +15,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.benchmarks import result_name
 from rayflow.pipeline.stages.benchmark import BenchmarkResult, BenchmarkStage
 from rayflow.report.names import data_name, title_of
-from rayflow.report.page import Card
+from rayflow.report.page import Card, attributes
 from rayflow.rewards.verifiers.base import VerifierOptions
 from rayflow.sources.files.hub import is_on_hub
 
@@ -261,6 +261,18 @@ def benchmark_notes(sections: Sequence[BenchmarkSection]) -> list[str]:
             "another training run."
         )
     return notes
+
+
+def benchmark_values(sections: Sequence[BenchmarkSection], baseline: str, policy: str) -> dict[str, Any]:
+    """The values of the page's section. `baseline` and `policy` are what it calls the two models."""
+    benchmarks: list[dict[str, Any]] = []
+    for each in sections:
+        if each.result is None:
+            benchmarks.append({"title": each.title})
+        else:
+            shown = attributes(each, "title", "changes", "metrics", "reasons", "protocol")
+            benchmarks.append(shown | {"confidence": each.result.comparison.confidence})
+    return {"benchmarks": benchmarks, "baseline": baseline, "policy": policy}
 
 
 def benchmarks_summary(sections: Sequence[BenchmarkSection]) -> dict[str, Any]:

@@ -89,12 +89,6 @@ class CriteriaSection:
     mean_label_mass: float | None
     num_incomparable: int
 
-    @property
-    def tables(self) -> list[tuple[str, tuple[CriterionResult, ...], int]]:
-        """Each table's heading, the rows that the page shows, and the number of all rows."""
-        both = ("Tag", self.tags, self.num_tags), ("Criterion", self.criteria, self.num_criteria)
-        return [(heading, rows[:SHOWN], total) for heading, rows, total in both if rows]
-
 
 _Key = tuple[bool, str]
 """Whether it is a tag, and its name."""

@@ -32,12 +32,13 @@ from rayflow.report.benchmarks import (
     benchmark_cards,
     benchmark_notes,
     benchmark_sections,
+    benchmark_values,
     benchmarks_lead,
     benchmarks_summary,
     benchmarks_text,
 )
 from rayflow.report.charts import Figure
-from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
+from rayflow.report.criteria import SHOWN, CriteriaSection, criteria_sections, criteria_summary
 from rayflow.report.histograms import Layer, overlaid
 from rayflow.report.job import JobReport, failure_notes, job_facts, job_sections, summary_of, time_card
 from rayflow.report.names import data_name, model_name, title_of
@@ -184,7 +185,7 @@ def sections(data: EvaluationReport) -> Iterator[Section]:
     if data.rewards:
         yield Section("evaluation/rewards", "Win rates", {"lengths": lengths, "figures": figures})
     if data.criteria:
-        yield Section("run/criteria", "Criteria", {"criteria": data.criteria})
+        yield Section("run/criteria", "Criteria", {"num_shown": SHOWN})
     if data.judge:
         yield Section(
             "evaluation/judge",
@@ -192,8 +193,8 @@ def sections(data: EvaluationReport) -> Iterator[Section]:
             {"lengths": lengths, "figures": [] if data.rewards else figures},
         )
     if data.benchmarks:
-        sides = {"baseline": data.benchmark_baseline, "policy": data.policy}
-        yield Section("run/benchmarks", "Benchmarks", {"benchmarks": data.benchmarks, **sides})
+        values = benchmark_values(data.benchmarks, data.benchmark_baseline, data.policy)
+        yield Section("run/benchmarks", "Benchmarks", values)
     if data.prompts:
         yield Section("evaluation/diversity", "Diversity")
         title = "KL divergence from the SFT policy"

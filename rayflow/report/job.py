@@ -18,7 +18,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.run_dir import is_reused
 from rayflow.pipeline.runners.executors import LOCAL, read_executors
 from rayflow.pipeline.stages.prompts import SOURCES
-from rayflow.report.page import SCHEMA_VERSION, SUMMARY, Card, Section, strict
+from rayflow.report.page import SCHEMA_VERSION, SUMMARY, Card, Section, attributes, strict
 from rayflow.report.spend import SpendSection, spend_section
 from rayflow.report.unfinished import Progress, progress_of
 from rayflow.sources.read import DROPPED
@@ -141,16 +141,31 @@ def job_sections(job: JobReport, own: Sequence[Section]) -> list[Section]:
     if progress and progress.running:
         sections.append(Section("job/running", values={"directory": progress.directory}, place="above cards"))
     if progress:
-        sections.append(Section("job/progress", "Progress", {"progress": progress}))
+        sections.append(Section("job/progress", "Progress", _progress_values(progress)))
     sections += own
     if job.spend:
-        sections.append(Section("job/spend", "Spent on endpoints", {"spend": job.spend}, link="Spent"))
+        sections.append(Section("job/spend", "Spent on endpoints", job.spend.section_values(), link="Spent"))
     return [
         *sections,
-        Section("job/cost", "Time and memory", {"job": job}),
+        Section("job/cost", "Time and memory", _cost_values(job)),
         Section("job/failures", "Failures"),
         Section("job/configuration", "Configuration", {"config_yaml": job.config_yaml}),
     ]
+
+
+def _progress_values(progress: Progress) -> dict[str, Any]:
+    stages = [(each.name, each.state, each.describe()) for each in progress.stages]
+    return {"stages": stages, "directory": progress.directory}
+
+
+def _cost_values(job: JobReport) -> dict[str, Any]:
+    return attributes(job, "executors", "round_seconds", "total_seconds") | {
+        "reused": sorted(job.reused),
+        "rates": {
+            each.stage: attributes(each, "rows_per_second", "tokens_per_second") for each in job.timings
+        },
+        "unfinished_seconds": job.progress and job.progress.seconds,
+    }
 
 
 def time_card(data: JobReport) -> Card:

@@ -1,8 +1,9 @@
 """The one model of a page. Runs, rounds, evaluations, nights, studies, diagnoses and ratings each build a `Page`.
 
-A page has a lead, headline cards, notes, and one list of sections. Each section is a template in `templates/`. It
-takes its numbers from the page's summary, which is also stored as JSON. The summary is sent with notifications, so it
-holds no example responses and no chart data: a section gets those as values of its own.
+A page has a lead, headline cards, notes, and one list of sections. All of it is stored in the summary, under the key
+`page`, and `render` makes the HTML from that summary alone. Each section is a template in `templates/`. It takes its
+numbers from the summary's other keys. Its charts and example responses are values of its own, under `page`, which
+notifications omit.
 
 To add a line to a run's report, find its section in `run_report.sections`. Add the number to that section's part of
 the summary (`training_summary`, for instance), and the sentence to its template (`templates/run/training.html.j2`).
@@ -15,7 +16,7 @@ import json
 import math
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, is_dataclass
 from datetime import datetime
 from functools import cache
 from pathlib import Path
@@ -23,6 +24,8 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from rayflow import __version__
 from rayflow.core import formatting as words
+from rayflow.endpoints.usage import money
+from rayflow.report.charts import Chart, Figure
 from rayflow.report.drawing import draw
 from rayflow.storage.files import replacing
 from rayflow.storage.paths import Place
@@ -36,6 +39,7 @@ SCHEMA_VERSION = 1
 """Of every `summary.json`: its keys are stable within one, and absent numbers are null."""
 
 
+_SURROGATE = re.compile("[\ud800-\udfff]")
 TEMPLATES = Path(__file__).with_name("templates")
 
 
@@ -75,7 +79,7 @@ class Section:
     Attributes:
         template: "run/training" is `templates/run/training.html.j2`. It can use `summary`, and `macros.html.j2`.
         title: the heading. Without one, the section gets no frame and no link.
-        values: further variables of the template.
+        values: further variables of the template. They are stored as JSON, so a dataclass keeps only its fields.
         link: a shorter title for the page's navigation.
         anchor: needed only where the template's name is not unique on the page.
     """
@@ -87,10 +91,6 @@ class Section:
     anchor: str = ""
     place: Literal["above cards", "above notes", "below notes"] = "below notes"
 
-    @property
-    def id(self) -> str:
-        return self.anchor or self.template.rpartition("/")[2]
-
 
 @dataclass(frozen=True, kw_only=True)
 class Page:
@@ -101,7 +101,7 @@ class Page:
         day: follows the name in the heading.
         lead: the result in a sentence or two.
         notes: what a reader must know before relying on the numbers.
-        summary: strict JSON (see `strict`).
+        summary: the numbers, as strict JSON (see `strict`).
         reloads: whether the browser reloads the page every minute.
     """
 
@@ -120,25 +120,62 @@ class Page:
     summary_file: str = SUMMARY
     reloads: bool = False
 
+    def summary_text(self) -> str:
+        """The content of the summary's file."""
+        own = {
+            each.name: _as_json(getattr(self, each.name)) for each in fields(self) if each.name != "summary"
+        }
+        # A NaN would make the file unreadable for strict parsers, so it must not get this far.
+        numbers = json.dumps({**self.summary, "page": None}, indent=2, ensure_ascii=False, allow_nan=False)
+        # On one line, so that the charts' points do not bury the numbers.
+        page = json.dumps(own, ensure_ascii=False, allow_nan=False)
+        # Models do emit lone surrogates, which UTF-8 cannot encode.
+        return _SURROGATE.sub("\ufffd", numbers.removesuffix("null\n}") + page + "\n}\n")
+
     def html(self) -> str:
-        return render_template("page.html.j2", page=self)
-
-    def body_of(self, section: Section) -> Markup:
-        """The section's HTML, without its heading."""
-        from markupsafe import Markup
-
-        template = _environment().get_template(f"{section.template}.html.j2")
-        return Markup(template.render(summary=self.summary, **section.values))
+        return render(json.loads(self.summary_text()))
 
     def write(self, folder: Place) -> Place:
         """Write the summary and the page, each atomically. Returns the page's path."""
-        html = self.html()
-        # A NaN would make the file unreadable for strict parsers, so it must not get this far.
-        summary = json.dumps(self.summary, indent=2, ensure_ascii=False, allow_nan=False)
+        summary = self.summary_text()
+        html = render(json.loads(summary))
         folder.mkdir(parents=True, exist_ok=True)
-        replace_file(folder / self.summary_file, summary + "\n")
+        replace_file(folder / self.summary_file, summary)
         replace_file(folder / self.page_file, html)
         return folder / self.page_file
+
+
+def render(summary: Mapping[str, Any]) -> str:
+    """The HTML of a stored summary."""
+    from markupsafe import Markup
+
+    def body_of(section: Mapping[str, Any]) -> Markup:
+        template = _environment().get_template(f"{section['template']}.html.j2")
+        return Markup(template.render(summary=summary, **section["values"]))
+
+    return render_template("page.html.j2", page=summary["page"], body_of=body_of)
+
+
+def attributes(source: object, *names: str) -> dict[str, Any]:
+    """Some fields and properties of an object, as values for a section."""
+    return {name: getattr(source, name) for name in names}
+
+
+def _as_json(value: Any, is_in_chart: bool = False) -> Any:
+    """A chart omits its defaults and spells out NaN, since the filter `as_figure` reads it back into its classes."""
+    if value is None or isinstance(value, str | int):
+        return value
+    if isinstance(value, float):
+        return value if math.isfinite(value) else str(value) if is_in_chart else None
+    if is_dataclass(value):
+        is_in_chart = is_in_chart or isinstance(value, Chart)
+        items = ((each, _as_json(getattr(value, each.name), is_in_chart)) for each in fields(value))
+        return {each.name: item for each, item in items if not (is_in_chart and item == each.default)}
+    if isinstance(value, Mapping):
+        return {_as_json(key): _as_json(item, is_in_chart) for key, item in value.items()}
+    if isinstance(value, Sequence):
+        return [_as_json(item, is_in_chart) for item in value]
+    return _as_json(value.tolist(), is_in_chart)  # of NumPy
 
 
 def moment(when: datetime) -> str:
@@ -159,6 +196,7 @@ def _environment() -> Environment:
     """One for the process, so that a template is compiled once."""
     from jinja2 import Environment, FileSystemLoader, StrictUndefined
     from markupsafe import Markup, escape
+    from pydantic import TypeAdapter
 
     environment = Environment(
         loader=FileSystemLoader(TEMPLATES),
@@ -177,6 +215,8 @@ def _environment() -> Environment:
         "general": lambda value: words.NONE if value is None else f"{value:g}",
         "first_upper": lambda text: text[:1].upper() + text[1:],
         "code": lambda text: Markup(re.sub("`([^`]+)`", r"<code>\1</code>", str(escape(text)))),
+        "money": money,
+        "as_figure": TypeAdapter(Figure).validate_python,
         "drawing": lambda chart: Markup(draw(chart)),  # `draw` escapes its text
     }
     environment.globals |= {"count": words.count, "the": words.the}

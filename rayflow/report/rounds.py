@@ -108,16 +108,11 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
         "result": result,
         "shown": shown,
         "model": _model(root, result),
-        "verdict": verdict,
+        "has_comparison": bool(verdict and verdict.training),
         "cause": (chosen.get("choice") or {}).get("cause"),
         "missed_loss": missed_loss_sentence(verdict) if verdict else "",
     }
-    table = state | {
-        "history": history,
-        "part": _part(history),
-        "outcome": outcome_of,
-        "rate_text": rate_text,
-    }
+    table = {"rows": _rows(history, is_running), "part": _part(history), "result": result, "shown": shown}
     sections = [
         Section("rounds/state", values=state, place="above cards"),
         Section("rounds/progress", "Progress", {"figures": _figures(history, result)}),
@@ -139,6 +134,24 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
         reloads=is_running,
     )
     return page.write(root), lead
+
+
+def _rows(history: History, is_running: bool) -> list[dict[str, Any]]:
+    """The table of rounds. An unfinished round has no figures."""
+    rows = []
+    for each in history.rounds:
+        row: dict[str, Any] = {"number": each.number, "name": each.name, "continues": _model_name(each.start)}
+        if (result := each.result) is None:
+            rows.append(row | {"outcome": "Running." if is_running else "Unfinished."})
+            continue
+        row |= {
+            "rate": rate_text(result.learning_rate) if result.learning_rate else "",
+            "reward": result.scores.rewards.get(REWARD),
+            "drift": result.kept_drift,
+            "seconds": result.seconds,
+        }
+        rows.append(row | {"outcome": outcome_of(history, each.number)})
+    return rows
 
 
 def _facts(first_summary: dict[str, Any] | None) -> list[Fact]:
@@ -188,7 +201,9 @@ def outcome_of(history: History, number: int) -> str:
 
 
 def _summary(folder: Place, name: str = SUMMARY) -> dict[str, Any]:
-    return read_json(folder / name) if (folder / name).is_file() else {}
+    """Without its page."""
+    stored = read_json(folder / name) if (folder / name).is_file() else {}
+    return {key: value for key, value in stored.items() if key != "page"}
 
 
 def _part(history: History) -> Purpose:

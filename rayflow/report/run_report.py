@@ -15,7 +15,6 @@ from typing import Any
 
 from rayflow.core import formatting as words
 from rayflow.core.verdict_rules import Outcome
-from rayflow.endpoints.usage import money
 from rayflow.evaluation.collapse import Collapse, collapse
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plan import Plan
@@ -31,11 +30,12 @@ from rayflow.report.benchmarks import (
     benchmark_cards,
     benchmark_notes,
     benchmark_sections,
+    benchmark_values,
     benchmarks_lead,
     benchmarks_summary,
     benchmarks_text,
 )
-from rayflow.report.criteria import CriteriaSection, criteria_sections, criteria_summary
+from rayflow.report.criteria import SHOWN, CriteriaSection, criteria_sections, criteria_summary
 from rayflow.report.gains import (
     GainsSection,
     checked_gains,
@@ -65,7 +65,7 @@ from rayflow.report.origins import (
     origins_summary,
 )
 from rayflow.report.overlap import overlaps
-from rayflow.report.page import Card, Fact, Page, Section, moment
+from rayflow.report.page import Card, Fact, Page, Section, attributes, moment
 from rayflow.report.rounds import outcome_of
 from rayflow.report.samples import NUM_SAMPLES, Sample, SamplesSection, samples_section
 from rayflow.report.selection import (
@@ -88,7 +88,7 @@ from rayflow.report.selection import (
 )
 from rayflow.report.training import TrainingSection, training_figures, training_section, training_summary
 from rayflow.report.verdict import (
-    candidate_figures,
+    candidate_values,
     drift_card,
     gain_sentence,
     opinion_card,
@@ -347,16 +347,15 @@ def sections(data: ReportData, findings: Sequence[str]) -> Iterator[Section]:
     prompts_are = evaluation.prompts_are if evaluation else "held-out"
 
     if not (data.progress and data.progress.running):
-        yield Section("run/state", values={"run": data}, place="above cards")
+        state = attributes(data, "model_path", "serve", "folder") | {"absent": data.missing}
+        yield Section("run/state", values=state, place="above cards")
     if findings:
         is_open = data.is_outdone or not (verdict and verdict.better)
         yield Section("run/findings", values={"findings": findings, "is_open": is_open}, place="above notes")
     if data.answers:
-        yield Section("run/answers", "Answers", {"answers": data.answers})
+        yield Section("run/answers", "Answers", data.answers.section_values())
     if verdict and verdict.candidates:
-        yield Section(
-            "run/candidates", "Models compared", {"verdict": verdict, "figures": candidate_figures(verdict)}
-        )
+        yield Section("run/candidates", "Models compared", candidate_values(verdict))
     values: dict[str, Any]
     if is_evaluated:
         values = {
@@ -367,11 +366,11 @@ def sections(data: ReportData, findings: Sequence[str]) -> Iterator[Section]:
         }
         yield Section("run/evaluation", f"Result on {prompts_are} prompts", values, link="Result")
     if data.criteria:
-        yield Section("run/criteria", "Criteria", {"criteria": data.criteria})
+        yield Section("run/criteria", "Criteria", {"num_shown": SHOWN})
     if data.gains:
         yield Section("run/gains", "Gains and reasons", {"reason_rows": data.gains.reason_rows})
     if data.benchmarks:
-        values = {"benchmarks": data.benchmarks, "baseline": data.baseline_label, "policy": "trained model"}
+        values = benchmark_values(data.benchmarks, data.baseline_label, "trained model")
         yield Section("run/benchmarks", "Benchmarks", values)
     if is_evaluated:
         values = {
@@ -382,12 +381,18 @@ def sections(data: ReportData, findings: Sequence[str]) -> Iterator[Section]:
         }
         yield Section("run/samples", "Responses side by side", values, link="Responses")
     if data.origins:
-        yield Section("run/origins", "Sources of the responses", {"money": money}, link="Sources")
+        yield Section("run/origins", "Sources of the responses", link="Sources")
     if "selection" not in data.not_part_of_run:
         title = "Selection" if "pairing" in data.not_part_of_run else "Selection and pairs"
         figures = selection_figures(data.selection) if data.selection else []
         figures += pairing_figures(data.pairing) if data.pairing else []
-        yield Section("run/selection", title, {"run": data, "figures": figures})
+        values = {
+            "figures": figures,
+            "is_scored": data.selection and data.selection.scored,
+            "num_trained_pairs": data.training and data.training.num_pairs,
+            "keeps_top_margins": data.keeps_top_margins,
+        }
+        yield Section("run/selection", title, values)
     yield Section(
         "run/training", "Training", {"figures": training_figures(data.training) if data.training else []}
     )

@@ -11,6 +11,7 @@ from rayflow.endpoints.meter import amount, in_units
 from rayflow.endpoints.options import Budget
 from rayflow.endpoints.usage import Usage, money
 from rayflow.pipeline.accounts import rounds_beside, spent_so_far
+from rayflow.report.page import attributes
 from rayflow.storage.paths import Place
 
 
@@ -69,6 +70,13 @@ class SpendSection:
                 "are estimated from the length of the texts."
             )
         return notes
+
+    def section_values(self) -> dict[str, Any]:
+        """For the page's table."""
+        *rows, total = (
+            attributes(each, "stage", "source", "usage", "cost") for each in (*self.rows, self.total)
+        )
+        return {"rows": rows, "total": total, "notes": self.notes}
 
     def numbers(self) -> dict[str, Any]:
         """For `summary.json`: `total`, `rows` with `stage` and `source`, and `budget`."""

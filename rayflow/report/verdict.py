@@ -13,7 +13,7 @@ from rayflow.evaluation.win_rate import WinRate
 from rayflow.pipeline.verdict.advice import broken_sentence
 from rayflow.pipeline.verdict.record import Opinion, StoredVerdict
 from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
-from rayflow.report.page import Card, share_card
+from rayflow.report.page import Card, attributes, share_card
 from rayflow.training.search import rate_text, unmeasured, unvalidated, winner
 
 _BETTER = "The trained model is better, and within its limits."
@@ -126,6 +126,17 @@ def drift_card(verdict: StoredVerdict) -> list[Card]:
     limit = "" if verdict.max_drift is None else f"; limit {verdict.max_drift:g}"
     detail = f"nats per token on ordinary prompts{limit}"
     return [Card("Drift", f"{verdict.drift.kl:.3f}", detail=detail)] if verdict.drift else []
+
+
+def candidate_values(verdict: StoredVerdict) -> dict[str, Any]:
+    """The values of the section on a search's candidates."""
+    shown = ("name", "learning_rate", "win_rate", "low", "high", "drift", "faults")
+    rows = [
+        attributes(each, *shown)
+        | {"seconds": each.training_seconds + each.validation_seconds, "is_chosen": each is verdict.chosen}
+        for each in verdict.candidates
+    ]
+    return {"candidates": rows, "figures": candidate_figures(verdict)}
 
 
 def candidate_figures(verdict: StoredVerdict) -> list[Figure]:

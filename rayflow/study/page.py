@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field
 from functools import cached_property
 from itertools import groupby
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from rayflow import __version__
 from rayflow.config.interpret import verbatim
@@ -29,6 +29,7 @@ from rayflow.report.page import (
     Fact,
     Page,
     Section,
+    attributes,
     replace_file,
     share_card,
     strict,
@@ -110,7 +111,7 @@ def write(found: StudyResults, folder: Place) -> tuple[Place, str]:
 
 
 def page(found: StudyResults) -> Page:
-    """The study's page. Its summary is empty, because `as_json` writes `study.json` in a layout of its own."""
+    """The study's page. It is not stored in `study.json`, since `restored` rebuilds it from the results there."""
     return Page(
         kind="study",
         name=found.config.name,
@@ -140,7 +141,12 @@ def _sections(found: StudyResults) -> Iterator[Section]:
             "study/sweeps", "Sweeps", {"sweeps": [sweep(config, key, rows) for key in config.sweeps]}
         )
     comparisons = [
-        (heading, compared, [_compared(found, heading, each) for each in compared.by_certainty])
+        attributes(compared, "num_agreeing", "num_sure")
+        | {
+            "name": heading,
+            "num_disagreeing": len(compared.disagreements),
+            "lines": [_compared(found, heading, each) for each in compared.by_certainty],
+        }
         for heading, compared in found.comparisons.items()
     ]
     if comparisons:
@@ -426,7 +432,8 @@ def _unpacked(data: dict[str, Any], prompts: list[str]) -> RowResult:
     return RowResult.from_json({**data, "rewards": rewards})
 
 
-class Cell(NamedTuple):
+@dataclass(frozen=True)
+class Cell:
     """A number as text, with the ends of its interval where it has one."""
 
     text: str

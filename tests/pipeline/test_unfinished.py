@@ -55,15 +55,15 @@ def test_a_further_draw_counts_once_it_is_scored(settings):
     assert None not in [row["reward"] for row in found]
 
 
-def test_the_report_of_a_running_run_says_so_and_shows_responses(settings, monkeypatch):
-    run, candidates, _ = interrupted(settings, sample=[2], score=[1, 2], select=[0, 1, 2], pair=[0, 1, 2])
+def test_the_report_of_a_running_run_says_so_and_points_to_the_viewer(settings, monkeypatch):
+    run, *_ = interrupted(settings, sample=[2], score=[1, 2], select=[0, 1, 2], pair=[0, 1, 2])
     shards = open_plan(run.folder).artifacts["sample"].shards
     for index in (0, 1):  # 100 s each, of which 60 s at the same time
         marker = replace(shards.marker(index), seconds=100.0, finished=1000.0 + 40 * index)
         write_json(shards.folder / f"{index:05d}.json", asdict(marker))
     page = run.report.read_text()
     assert "resumes it" in page and "until it stopped" in page
-    assert candidates[0]["response"] in page and "2/3 shards" in page
+    assert f"rayflow view {run.folder}" in page and "2/3 shards" in page
     earlier = run.summary["total_seconds"]
     assert earlier >= 140 and run.summary["running"] is False
 

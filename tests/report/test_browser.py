@@ -82,7 +82,7 @@ def test_a_refresh_renders(browser, tmp_path):
     document = browser(f"--screenshot={shot}", "--dump-dom", page.as_uri())
     if not document:
         document = browser("--dump-dom", page.as_uri())
-    assert document.count("<figure>") == 4 and "<title>preferences · rayflow refresh</title>" in document
+    assert document.count("<figure>") == 2 and "<title>preferences · rayflow refresh</title>" in document
     if not shot.exists():
         browser(f"--screenshot={shot}", page.as_uri())
     assert inked(shot) > 0.01

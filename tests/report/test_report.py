@@ -198,7 +198,7 @@ def test_text_that_is_not_valid_unicode_is_written(tmp_path):
     )
     data = replace(bare(), samples=SamplesSection(samples=(sample,), num_prompts=1, seed=0))
     page = write_report(data, tmp_path).read_text(encoding="utf-8")
-    assert "&#55357;" in page
+    assert "half an emoji \ufffd" in page
     assert "empty response" in page
     assert "reward –" in page
 
@@ -235,6 +235,7 @@ def test_summary_keys_are_stable(tmp_path):
         "total_seconds",
         "versions",
         "notes",
+        "page",
     ]
     assert set(content["evaluation"]) == {
         "win_rate",

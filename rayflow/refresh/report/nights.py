@@ -17,8 +17,11 @@ from rayflow.refresh.report.text import (
     health_text,
     is_success,
     last_night,
+    model_label,
     model_text,
+    moment,
     reasons_of,
+    status_text,
 )
 from rayflow.report.page import Card, strict
 from rayflow.storage.paths import Place
@@ -79,6 +82,21 @@ class Nights:
         if self.entries[-1].status == "busy":
             found.append((headline(self.entries[-1]).rstrip("."), reasons_of(self.entries[-1])))
         return found
+
+    def table_values(self) -> dict[str, Any]:
+        """What the table of nights shows beyond the summary's `nights`, with one row for each of them."""
+        rows = [
+            {
+                "started": moment(night.started),
+                "status": status_text(night),
+                "is_unfinished": night.status in UNFINISHED,
+                "report": self.link(night.model.report) if night.model else None,
+                "model_in_service": model_label(night.model_version_in_service),
+                "remarks": [*reasons_of(night), *night.warnings],
+            }
+            for night in self.entries
+        ]
+        return {"rows": rows, "has_model": self.trained is not None, "benchmarks": self.benchmarks}
 
     def link(self, report: str | None) -> str | None:
         """The relative URL of a page in the table's directory; None for any other, and once it is deleted."""

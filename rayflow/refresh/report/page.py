@@ -23,7 +23,7 @@ from rayflow.refresh.table.changes import COLUMNS, NEW, PROMPT, Attempt
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.gate import Findings, Verdict, Z
 from rayflow.refresh.table.measure import Drawn
-from rayflow.report.charts import Axis, Chart, Figure, Point, Series
+from rayflow.report.charts import Figure
 from rayflow.report.histograms import Layer, Values, overlaid
 from rayflow.report.job import (
     FailureCount,
@@ -269,7 +269,7 @@ def page(data: RefreshReport) -> Page:
         facts=[_readers_fact(data.latest), *_recipe_facts(data)],
         cards=cards(data),
         notes=(),
-        sections=_version_sections(data, history(data.history, data.latest)),
+        sections=_version_sections(data),
         summary=content(data),
     )
 
@@ -283,21 +283,19 @@ def table_page(nights: Nights, newest: RefreshReport | None) -> Page:
     success = nights.last_success
     facts.append(Fact("Last successful refresh", str(success.date) if success else "none yet"))
 
-    values = {"nights": nights, "text": night_text}
     figures = {"service_figure": service_figure(nights.entries), "figures": night_figures(nights.entries)}
     sections = [
         Section("refresh/notices", values={"notices": nights.notices}, place="above cards"),
-        Section("refresh/nights", "Refreshes", values | figures),
+        Section("refresh/nights", "Refreshes", nights.table_values() | figures),
     ]
-    if trained := nights.trained:
-        title = f"The model of {trained.date}"
-        sections.append(Section("refresh/model", title, values | {"model": trained.model}, link="Model"))
-
+    if (trained := nights.trained) and (model := trained.model):
+        values = {"model": model, "text": night_text.model_text(model), "report": nights.link(model.report)}
+        sections.append(Section("refresh/model", f"The model of {trained.date}", values, link="Model"))
     summary = summary_of(JobReport(name=nights.name, created=nights.updated), (), {})
     day = nights.last.date if nights.last else None
     if newest:
         facts += _recipe_facts(newest)
-        sections += _version_sections(newest, [])  # the nights' charts already show the history
+        sections += _version_sections(newest)
         summary, day = content(newest), day or newest.date
     return Page(
         kind="refresh",
@@ -322,7 +320,7 @@ def _recipe_facts(data: RefreshReport) -> list[Fact]:
     return [Fact("Policy", data.policy), Fact("Reward", data.reward)]
 
 
-def _version_sections(data: RefreshReport, history_figures: list[Figure]) -> list[Section]:
+def _version_sections(data: RefreshReport) -> list[Section]:
     version, sections = f"version {data.version}", []
     if data.reasons:
         notices = [(f"Why {version} was held back", data.reasons)]
@@ -333,7 +331,7 @@ def _version_sections(data: RefreshReport, history_figures: list[Figure]) -> lis
     sections += [
         Section("refresh/prompts", f"What became of the prompts of {version}", link="Prompts"),
         Section("refresh/gate", "The gate", {"figures": distributions(data)}, link="Gate"),
-        Section("refresh/history", "Versions", {"figures": history_figures, "num_shown": MAX_HISTORY}),
+        Section("refresh/history", "Versions", {"num_shown": MAX_HISTORY}),
     ]
     return job_sections(data, sections)
 
@@ -403,42 +401,3 @@ def distributions(data: RefreshReport) -> list[Figure]:
                 layers.insert(0, Layer("before", f"version {data.baseline}", values[0]))
             found += overlaid(title, layers, axis, caption, **options)
     return found
-
-
-def history(versions: tuple[PastVersion, ...], latest: int | None) -> list[Figure]:
-    """Mean reward and size of every version that is known."""
-    shown = [each for each in versions if each.reward is not None][-MAX_HISTORY:]
-    if len(shown) < 2:
-        return []
-    now = next((each for each in shown if each.version == latest), None)
-
-    def chart(y: Axis, values: list[tuple[float, float | None, float | None]], current: str) -> Chart:
-        """`values` has each version's number and interval. A line joins the promoted versions."""
-        promoted: list[Point] = []
-        held: list[Point] = []
-        for place, (each, (value, low, high)) in enumerate(zip(shown, values, strict=True)):
-            tooltip = f"version {each.version}, {each.date}: {y.label} {words.number(value)}"
-            (promoted if each.promoted else held).append(Point(place, value, tooltip, low=low, high=high))
-        series = [
-            Series(
-                promoted, "after", "circle", name="promoted", value=current, line="solid", interval="band"
-            ),
-            Series(held, "rejected", "square", name="held back", value=str(len(held))),
-        ]
-        x = Axis.of_categories("version", [str(each.version) for each in shown])
-        return Chart(f"{y.label} of the table's versions", x, y, series)
-
-    rewards = [(each.reward, each.reward_low, each.reward_high) for each in shown]
-    rows = [(each.rows, None, None) for each in shown]
-    return [
-        Figure(
-            "Mean reward by version",
-            "The band is the mean's 95% interval over prompts. Squares were held back: readers never saw them.",
-            [chart(Axis("mean reward"), rewards, f"now {words.reward(now.reward)}" if now else words.NONE)],
-        ),
-        Figure(
-            "Prompts by version",
-            "A sudden drop means that prompts were removed from the data, or failed.",
-            [chart(Axis("prompts", 0), rows, f"now {now.rows:,}" if now else words.NONE)],
-        ),
-    ]

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from itertools import zip_longest
 from pathlib import Path
 
+from rayflow.config import RunConfig
 from rayflow.core import formatting as words
 from rayflow.core.events import Finding, Notice, Table, inform
 from rayflow.pipeline.plan import Plan
@@ -53,6 +54,7 @@ def diagnose(
 
 def subject(plan: Plan, folder: str) -> Subject:
     """What the page says about the run, whose folder a command names so."""
+    assert isinstance(plan.config, RunConfig)
     config, sampling = plan.config, plan.config.sample
     drawn = [f"{sampling.num_candidates} candidates", f"temperature {sampling.temperature:g}"]
     drawn += [f"top_k {sampling.top_k}"] if sampling.top_k else []

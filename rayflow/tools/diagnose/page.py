@@ -94,7 +94,7 @@ def page(found: Diagnosis, subject: Subject, rates: PassRates | None = None, rem
     if rates:
         values = {
             "text": pass_page.lead(rates),
-            "rates": rates,
+            "rates": pass_page.content(rates),
             "figures": pass_page.figures(rates),
             "caption": " ".join(pass_page.NOTES),
             "frontier": None,

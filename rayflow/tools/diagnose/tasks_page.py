@@ -98,7 +98,7 @@ def write_tasks(tasks: Sequence[TaskDiagnosis], subject: page.Subject, folder: P
 def _section(task: TaskDiagnosis, anchor: str) -> Section:
     values = {
         "text": text(task) if task.name else "",  # a single reward's text is the page's lead
-        "rates": task.rates,
+        "rates": task.rates and pass_page.content(task.rates),
         "figures": pass_page.figures(task.rates) if task.rates else [],
         "caption": "",
         "frontier": task.beta and page.frontier(task.beta),

@@ -13,7 +13,7 @@ from rayflow import __version__
 from rayflow.core import formatting as words
 from rayflow.core.events import Finding, Notice, Table
 from rayflow.core.stats import excludes_half
-from rayflow.report.page import TEMPLATES, Card, Fact, Page, Section, render_template, strict
+from rayflow.report.page import TEMPLATES, Card, Fact, Page, Section, attributes, render_template, strict
 from rayflow.report.win_rate import FEW_PROMPTS
 from rayflow.storage.paths import Place
 
@@ -83,7 +83,8 @@ def write_human_report(
     feedback = facts.get("feedback", {})
     sections = [Section("human/systems", "Systems"), Section("human/pairs", "Pairwise")]
     if commented:
-        sections.append(Section("human/comments", "Comments", {"commented": commented}))
+        comments = [attributes(each, "task", "rater", "comment") for each in commented]
+        sections.append(Section("human/comments", "Comments", {"commented": comments}))
     raters, tasks = words.count(result.num_raters, "rater"), words.count(result.num_tasks, "task")
     return Page(
         kind="human",

@@ -95,7 +95,7 @@ def test_the_reasons_stand_first_and_readers_are_told_what_they_have() -> None:
 def test_every_drawing_is_well_formed_and_every_version_is_in_the_history() -> None:
     text = page(example()).html()
     drawings = re.findall(r"<svg.*?</svg>", text, re.DOTALL)
-    assert len(drawings) == 4
+    assert len(drawings) == 2
     for drawing in drawings:
         ElementTree.fromstring(drawing)
     assert all(

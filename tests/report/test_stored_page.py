@@ -1,0 +1,116 @@
+"""Every kind of page is rendered from its stored summary alone."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from rayflow.notifications.event import Event, Subject
+from rayflow.refresh.folder import RefreshFolder
+from rayflow.refresh.history import entries
+from rayflow.refresh.report import page as refresh_page
+from rayflow.report import evaluation_report, reward_report, run_report
+from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
+from rayflow.report.drawing import draw
+from rayflow.report.page import Section, render
+from rayflow.report.rounds import write_rounds_report
+from rayflow.storage.paths import Place
+from rayflow.study import page as study_page
+from rayflow.tools.diagnose.page import write_diagnosis
+from rayflow.tools.diagnose.read import TaskDiagnosis
+from rayflow.tools.diagnose.tasks_page import write_tasks
+from rayflow.tools.human.page import write_human_report
+from rayflow.tools.human.result import Rating, human_result
+from tests.refresh.report import test_page as refresh
+from tests.report import evaluation_example, report_example, reward_example
+from tests.stored.conftest import unpack
+from tests.study import example as study
+from tests.tools.diagnose import test_page as diagnosis
+
+
+def rounds(folder: Path) -> Place:
+    unpack("11a1fc11", folder)
+    return write_rounds_report(folder / "runs/auto-rounds")[0]
+
+
+def table(folder: Path) -> Place:
+    unpack("11a1fc11", folder)
+    nightly = RefreshFolder.open(folder / "runs/nightly")
+    return refresh_page.write_table_page(nightly, entries(nightly))
+
+
+def ratings(folder: Path) -> Place:
+    given = [Rating("ann", f"t{i}", np.array([3.0, 4.0]), 1, comment="B is kinder.") for i in range(4)]
+    return write_human_report(
+        human_result(("sft", "dpo"), given, num_resamples=10), {"export": "e"}, given, folder
+    )
+
+
+PAGES: dict[str, Callable[[Path], Place]] = {
+    "run": lambda folder: run_report.write_report(report_example.finished(), folder),
+    "evaluation": lambda folder: evaluation_report.page(evaluation_example.finished()).write(folder),
+    "reward model": lambda folder: reward_report.page(reward_example.finished()).write(folder),
+    "rounds": rounds,
+    "version": lambda folder: refresh_page.page(refresh.example()).write(folder),
+    "table": table,
+    "diagnosis": lambda folder: write_diagnosis(diagnosis.example(), diagnosis.SUBJECT, folder),
+    "diagnosis by task": lambda folder: write_tasks(
+        [TaskDiagnosis("sums", None, diagnosis.example())], diagnosis.SUBJECT, folder
+    ),
+    "ratings": ratings,
+}
+
+
+@pytest.mark.parametrize("kind", PAGES)
+def test_a_page_needs_only_its_summary(kind: str, tmp_path: Path) -> None:
+    path = PAGES[kind](tmp_path)
+    html = path.read_bytes().decode()  # responses have carriage returns
+    stored = path.with_name("diagnose.json" if "diagnosis" in kind else "summary.json").read_text(
+        encoding="utf-8"
+    )
+    shutil.rmtree(tmp_path)
+    assert "<section" in html
+    assert render(json.loads(stored, parse_constant=lambda name: pytest.fail(f"{name} is not JSON"))) == html
+
+
+def test_a_study_needs_only_its_study_json(tmp_path: Path) -> None:
+    html = study_page.write(study.made_up(), tmp_path / "study")[0].read_text(encoding="utf-8")
+    stored = (tmp_path / "study/study.json").rename(tmp_path / "study.json")
+    shutil.rmtree(tmp_path / "study")
+    assert study_page.page(study_page.restored(stored, [])).html() == html
+
+
+def test_a_stored_chart_is_drawn_as_it_was_made() -> None:
+    points = [
+        Point(0, np.float32(0.5), low=0.0, high=1.0),
+        Point(1, float("nan")),
+        Point(np.int64(2), 2.0, "last"),
+    ]
+    series = [Series([*points, Point(3, float("inf"))], "after", "circle", line="solid", interval="bars")]
+    chart = Chart("test", Axis.of_categories("day", "abcd"), Axis(low=0), series, guides=[Guide("y", 0)])
+    section = Section("study/gains", "Gains", {"gains": Figure("title", "caption", [chart])})
+    assert draw(chart) in replace(refresh_page.page(refresh.example()), sections=[section]).html()
+
+
+def test_the_pages_of_rounds_are_not_copied_into_the_summary_of_their_job(tmp_path: Path) -> None:
+    job = rounds(tmp_path).parent
+    for path in job.glob("round-*/summary.json"):
+        path.write_text(json.dumps(json.loads(path.read_text()) | {"page": "of one round"}))
+    write_rounds_report(job)
+    assert "of one round" not in (job / "summary.json").read_text()
+
+
+def test_a_notification_has_the_numbers_and_no_example_response(tmp_path: Path) -> None:
+    data = report_example.finished()
+    summary = json.loads(run_report.write_report(data, tmp_path).with_name("summary.json").read_text())
+    assert data.samples is not None
+    response = json.dumps(data.samples.samples[0].policy_response)
+    sent = Event(Subject("run", data.name, tmp_path), "succeeded", "Done.", details=summary).to_json()
+    assert response in json.dumps(summary) and response not in json.dumps(sent)
+    assert sent["details"]["evaluation"] == summary["evaluation"]
