@@ -84,7 +84,6 @@ MAY_PRINT = {
     "cli",
     "api",
     "terminal",
-    "tools",
     "viewer",
     "cluster",
     "submission",

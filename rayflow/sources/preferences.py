@@ -9,6 +9,7 @@ from typing import Any
 
 from rayflow.core.rows import SOURCE_COLUMN, Example, Failure, GivenPrompt, Prompt
 from rayflow.models.chat.episode import episodes_of
+from rayflow.sources.columns.resolution import Resolutions
 from rayflow.sources.logs.pairs import rated_pairs
 from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.options import PromptSource
@@ -21,7 +22,11 @@ _FIRST_ROWS = 10_000
 
 
 def read_preferences(
-    source: PromptSource, look: Look = ignore, taken: Counter[str] | None = None, takes_single: bool = False
+    source: PromptSource,
+    look: Look = ignore,
+    taken: Counter[str] | None = None,
+    takes_single: bool = False,
+    resolutions: Resolutions | None = None,
 ) -> Iterator[Any]:
     """An `Example` or a `Failure` for each row. Each dataset of a mix is read as pairs, or as a rated log.
 
@@ -33,13 +38,20 @@ def read_preferences(
 
     def of_log(log: PromptSource, taken: Counter[str] | None = None) -> Iterator[Example | Failure]:
         return rated_pairs(
-            read(log, GivenPrompt, look, taken),
+            read(log, GivenPrompt, look, taken, resolutions=resolutions),
             lambda row: middles.get(row.columns.get(SOURCE_COLUMN) if log.mix else log.task),
         )
 
     if logs == datasets_of(source):  # together, since a prompt's responses may be in several files
         return of_log(source, taken)
-    return read(source, Example, look, taken, own_reader=lambda part: of_log(part) if part in logs else None)
+    return read(
+        source,
+        Example,
+        look,
+        taken,
+        own_reader=lambda part: of_log(part) if part in logs else None,
+        resolutions=resolutions,
+    )
 
 
 def is_evaluation_prompt(row: Prompt) -> bool:

@@ -32,6 +32,8 @@ MAX_ROWS, _MAX_CHARACTERS = 20_000, 100_000_000
 _OPEN_TURN = re.compile(r"\nassistant\s*\Z")
 """How a rendered prompt ends when it was decoded without its special tokens."""
 _SAMPLES, _FIRST, _COLUMNS = 2, 200, 200
+_KEPT = 2_000
+"""A tenth of `MAX_ROWS`: the held-out rows of a table, which other checks then need not search for again."""
 PAIR_LINE = "columns: {chosen: BETTER, rejected: WORSE}"
 """It names no columns, since a wrong guess would reverse every pair."""
 
@@ -45,7 +47,7 @@ class Survey:
         refused, dropped: other rows by reason; the dropped ones are left out on purpose.
         examples: of each reason, the first row and what is the matter with it.
         columns: what each one was taken for (see `Canonical.uses`), in how many rows; the first ones of very many.
-        first: the first usable rows.
+        kept: the first usable rows.
         is_whole: whether every row was read.
         num_targets, num_pairs, num_responses, num_scored: rows that have any.
         num_guessed: rows whose prompt is the common beginning of two texts.
@@ -63,7 +65,7 @@ class Survey:
     dropped: Counter[str] = field(default_factory=Counter)
     examples: dict[str, str] = field(default_factory=dict)
     columns: dict[str, Counter[str]] = field(default_factory=dict)
-    first: list[Prompt] = field(default_factory=list)
+    kept: list[Prompt] = field(default_factory=list)
     is_whole: bool = True
     num_targets: int = 0
     num_pairs: int = 0
@@ -78,6 +80,16 @@ class Survey:
     num_wrapped: int = 0
     turn_keys: set[str] = field(default_factory=set)
     _last: Canonical | None = None
+
+    @property
+    def first(self) -> list[Prompt]:
+        """Usable rows for checks that tokenize each."""
+        return self.kept[:_FIRST]
+
+    @property
+    def all_rows(self) -> list[Prompt] | None:
+        """Every usable row of the source; None if it has too many."""
+        return self.kept if self.is_whole and len(self.kept) == self.num_usable else None
 
     @property
     def samples(self) -> list[Prompt]:
@@ -135,8 +147,8 @@ class Survey:
         if row.prompt is None:
             self.num_rendered += is_templated(row.question) or bool(_OPEN_TURN.search(row.question))
         self.num_wrapped += any(_is_wrapped(each.text) for each in episodes_of(row.metadata))
-        if len(self.first) < _FIRST:
-            self.first.append(row)
+        if len(self.kept) < _KEPT:
+            self.kept.append(row)
         answers = [row.target or ""]
         if isinstance(row, Example):
             self.num_pairs += bool(row.pairs)

@@ -14,13 +14,14 @@ from rayflow.models.resolve import context_length, load_tokenizer, resolve_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.sources.survey import Survey
 
 _HELD_OUT_ROWS = 10_000
 _TEMPLATE_TOKENS = 256
 """Room for a chat template's own text. A prompt with fewer bytes than the rest needs no tokenizer."""
 
 
-def long_prompts(plan: Plan, stage: PromptStage) -> list[str]:
+def long_prompts(plan: Plan, stage: PromptStage, seen: Survey) -> list[str]:
     """A warning about the held-out prompts of a run that are too long to be answered.
 
     Raises:
@@ -33,7 +34,8 @@ def long_prompts(plan: Plan, stage: PromptStage) -> list[str]:
         return []
     model, max_tokens = resolve_model(config.model), sampler.sampling.max_tokens
     limit = engine_needs(sampler.engine_options).max_model_len
-    rows = list(islice((row for row in stage.read() if isinstance(row, Prompt)), _HELD_OUT_ROWS))
+    usable = seen.all_rows or (row for row in stage.read() if isinstance(row, Prompt))
+    rows = list(islice(usable, _HELD_OUT_ROWS))
     try:
         context = min(context_length(model, limit), limit or 2**62)
         unsure = context - max_tokens - _TEMPLATE_TOKENS - len(str(sampler.chat.system).encode())

@@ -120,8 +120,8 @@ def _check_source(
 
 def _source_rows(stage: PromptStage) -> Iterable[Prompt]:
     stage, survey = stage.undrawn, surveyed(stage)
-    if survey.is_whole and len(survey.first) == survey.num_usable:
-        return survey.first
+    if survey.all_rows is not None:
+        return survey.all_rows
     if stage.is_grouped and not survey.is_whole:
         stage = replace(
             stage,

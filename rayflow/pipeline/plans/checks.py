@@ -67,7 +67,7 @@ class RunChecks(JobChecks):
         if stage.name == "prompts":
             check_ratings_are_read(self.method, survey)
             return short_responses(self.method.config, survey.first)
-        return long_prompts(plan, stage) if isinstance(stage, PromptStage) else ()
+        return long_prompts(plan, stage, survey) if isinstance(stage, PromptStage) else ()
 
     def reward_warnings(self, plan: Plan, source: PromptSource, survey: Survey) -> Iterable[str]:
         is_trained_on = source == getattr(plan.stages.get("prompts"), "source", None)

@@ -16,6 +16,7 @@ from rayflow.pipeline.stages.draw import DrawnPromptStage
 from rayflow.pipeline.stages.prompts import SOURCES, PromptStage, shards_of
 from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.sources.base import OTHER_SPLIT
+from rayflow.sources.columns.resolution import store_resolutions
 from rayflow.storage.artifact import WHOLE_BY, Artifact, fingerprint
 from rayflow.storage.paths import Place, delete, names_in
 
@@ -75,6 +76,7 @@ class Snapshots:
             artifact.shards.write(index, to_table(rows, stage.writes), failures=failures)
         if stage.identity() != identity:
             raise DataError(f"{stage.source.name} has changed while it was read. Run the command again.")
+        store_resolutions(artifact.folder, stage.resolutions)
         artifact.settle(len(artifact.shards.committed()))
         artifact.commit(start, time.time() - start, {SOURCES: dict(taken)})
         return artifact

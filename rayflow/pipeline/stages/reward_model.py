@@ -169,7 +169,7 @@ class PreferenceStage(PromptStage):
         """
         here = elsewhere = 0
         sides = None if self.held_out is None else self.held_out.sides(self.source)
-        rows = read_preferences(self.source, look, taken, self.takes_single)
+        rows = read_preferences(self.source, look, taken, self.takes_single, self.resolutions)
         for number, row in enumerate(rows, start=1):  # of pairs, one item for each row of the source
             if isinstance(row, Failure):
                 if not self.keep_held_out:
