@@ -82,7 +82,7 @@ def _of_directory(directory: str) -> Report:
 
 
 def _with_last_night(root: Place, data: dict[str, Any], lines: list[str]) -> Report:
-    """Leases and stages do not show a night that was held back, or one that failed before it took the lease."""
+    """Locks and stages do not show a night that was held back, or one that failed before it took the lock."""
     from rayflow.refresh import history
     from rayflow.refresh.folder import RefreshFolder
     from rayflow.refresh.report.text import headline, last_night, reasons_of

@@ -210,7 +210,7 @@ class RefreshOptions(Options):
         missing: what happens to rows whose prompt is no longer in the dataset. "drop" makes the table mirror the
             dataset. "keep" suits a dataset of new prompts only, where `{date}` in `prompts.train.path` names each
             date's file.
-        lease_seconds: a refresh without a heartbeat for this long is considered dead.
+        lease_seconds: the history lists a refresh on another node as killed after this long without a heartbeat.
         train: train a policy on each newly promoted version, with the run's loss and evaluation.
         promote: put the trained policy in service if it is better, and sample from it from then on. It implies
             `train`.

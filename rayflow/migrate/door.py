@@ -62,7 +62,7 @@ TABLE = Kind(
     "a preference table",
     "refresh.json",
     first=1,
-    steps=(tables.correct_settings, tables.write_history),
+    steps=(tables.correct_settings, tables.write_history, tables.replace_leases),
     inner=("attempts/*/run", "trained/*", "rewards/work-*/*"),
 )
 _KINDS = (RUN, ROUNDS, TABLE)
@@ -80,6 +80,7 @@ def migrate(folder: Place, is_own: bool = False) -> None:
 
     Raises:
         ArtifactError: a later release wrote the directory.
+        LockedError: with `is_own`, an earlier release is refreshing the table.
     """
     try:
         kind, number = next(_formats(Directory(folder)), (None, 0))
@@ -91,7 +92,11 @@ def migrate(folder: Place, is_own: bool = False) -> None:
         overlay.forget(folder / kind.mark)  # another process has migrated it since
         return
     job = _outermost(folder.resolve())
-    if not is_own and any(owner_of(each.root).state == "running" for each in _old_jobs(Directory(job))):
+    is_leased = tables.is_leased(Directory(job))
+    if is_own and is_leased:
+        raise LockedError(f"Another process, of an earlier release, is working in {job}. Wait for it.")
+    old = _old_jobs(Directory(job))
+    if not is_own and (is_leased or any(owner_of(each.root).state == "running" for each in old)):
         _keep_in_memory(job)
         return
     try:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import time
+from pathlib import PurePosixPath
 from typing import Any
 
 from rayflow.migrate.corrections import correct_config, corrected
 from rayflow.migrate.directory import Directory
+from rayflow.runtime.processes import is_gone
 
 _MARK, _CODE = "refresh.json", "code.json"
 _Z = 1.96
@@ -105,3 +108,27 @@ def _night(record: dict[str, Any]) -> dict[str, Any]:
         "owner": {},
         "format": 1,
     }
+
+
+def replace_leases(table: Directory) -> None:
+    """Format 4 has a run's lock in place of leases. The lock's record tells `rayflow status` of the last command."""
+    names = table.glob("lease/[0-9]*.json")
+    if names and table.text(".lock") is None and (last := table.json(names[-1])):
+        ended = (table.root / names[-1]).stat().st_mtime
+        table.write_json(".lock", {"doing": last["doing"], "since": last["acquired"], "released": ended})
+    for name in _lease_files(table):
+        table.delete(name)
+
+
+def is_leased(table: Directory) -> bool:
+    """Whether a process of format 3 or earlier is at work. Only the newest generation of each lease counts."""
+    newest = {PurePosixPath(name).parent: name for name in _lease_files(table)}
+    leases = filter(None, map(table.json, newest.values()))
+    return any(
+        not each["released"] and time.time() <= each["expires"] and not is_gone(each["owner"])
+        for each in leases
+    )
+
+
+def _lease_files(table: Directory) -> list[str]:
+    return [*table.glob("lease/[0-9]*.json"), *table.glob("lease/*/[0-9]*.json")]

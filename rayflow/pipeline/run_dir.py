@@ -23,7 +23,7 @@ from rayflow.storage.artifact import Artifact
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import PROBE, bucket_lock
 from rayflow.storage.files import read_json, replacing, write_json, writing
-from rayflow.storage.lock import folder_lock
+from rayflow.storage.lock import Claim, folder_lock
 from rayflow.storage.paths import Place, as_place
 
 _INSIDE = re.compile(
@@ -172,11 +172,12 @@ def store_config(config: JobConfig) -> None:
 
 
 @contextmanager
-def locked(root: Place) -> Iterator[None]:
-    """The lock of a directory that exists, on a disk or in a bucket."""
-    with bucket_lock(root) if isinstance(root, Bucket) else folder_lock(root):
+def locked(root: Place, doing: str = "") -> Iterator[Claim]:
+    """The lock of a directory that exists, on a disk or in a bucket. For `doing`, see `folder_lock`."""
+    lock = bucket_lock(root, doing=doing) if isinstance(root, Bucket) else folder_lock(root, doing=doing)
+    with lock as claim:
         door.migrate(root, is_own=True)
-        yield
+        yield claim
 
 
 def mark_run(root: Place) -> None:

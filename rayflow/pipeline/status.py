@@ -141,7 +141,7 @@ def _of_parts(root: Place, owner: Owner, patterns: Sequence[str], is_finished: b
     if last is None or inner is None or (inner.updated or 0) < (owner.started or 0) - 1:
         return _status(root, owner, is_finished, (), ())
     if is_table(root) and owner.state == "released" and inner.state != "released":
-        owner = inner  # a night trains after it has released the table's lease
+        owner = inner  # a night trains after it has released the table's lock
     stages = begun_stages(last, inner)
     is_finished = is_finished and all(each.state == "finished" for each in stages)
     status = _status(root, owner, is_finished, stages, lost_node_notes(last, owner))

@@ -53,9 +53,7 @@ from rayflow.refresh.table.stored_samples import stored_rows, with_policies
 from rayflow.report.job import FailureCount, failures_of
 from rayflow.sources.base import OTHER_SPLIT, UNANSWERED
 from rayflow.sources.read import DROPPED
-from rayflow.storage.bucket.path import Bucket
-from rayflow.storage.bucket_lock import delete_probes
-from rayflow.storage.lease import Lease
+from rayflow.storage.lock import Claim
 from rayflow.storage.paths import Place
 
 _KEEP_RESPONSES = frozenset({"reward", "selection", PROMPT, COLUMNS})
@@ -188,15 +186,12 @@ class Refresh:
         """
         self.checked_plan()
         settings = self.settings()
-        lease = Lease(self.folder.lease, self.config.refresh.lease_seconds)
-        with lease.held(self._date, inform):
-            if (version := self.done_version()) is not None:  # just before the lease was taken
+        with self.folder.locked(self._date) as lock:
+            if (version := self.done_version()) is not None:  # just before the lock was taken
                 return Outcome(True, version, already=True)
             code = self.checked_code(settings)
             code.store()
             self.edit = code.summary
-            if isinstance(self.folder.root, Bucket):
-                delete_probes(self.folder.root)
             self.table.create()
             base = self.base()
             is_paid = any(source.is_endpoint for source in self.config.sample.resolved_sources)
@@ -213,7 +208,7 @@ class Refresh:
             self._warn_of_removals(attempt)
             for text in filter(None, (told, sentence(attempt.counts))):
                 inform(text)
-            outcome = self._finish(attempt, base, lease)
+            outcome = self._finish(attempt, base, lock)
             self._clean()
             return outcome
 
@@ -296,7 +291,7 @@ class Refresh:
         """What the table has."""
         return base_of(self.folder, self.table, self._date)
 
-    def _finish(self, attempt: Attempt, base: Base, lease: Lease) -> Outcome:
+    def _finish(self, attempt: Attempt, base: Base, lock: Claim) -> Outcome:
         """Compute, write, judge, promote: whatever of it has not been done yet."""
         plan = data_plan(self.config, attempt.run, attempt.todo) if attempt.num_todo else None
         written = self.table.written(attempt.name)
@@ -308,7 +303,7 @@ class Refresh:
             self._compute(attempt, base, plan)
             is_unchanged = self._has_recovered_nothing(attempt, plan)
         if written is None:
-            written = self.table.head if is_unchanged else self._write(attempt, plan, lease)
+            written = self.table.head if is_unchanged else self._write(attempt, plan, lock)
         before = self.folder.promoted()
         if is_unchanged and written in before:
             attempt.finish_days(self.folder, written)
@@ -327,7 +322,7 @@ class Refresh:
         self.folder.write_record(record)
         promoted = record.passed or written in before
         if promoted:
-            lease.check()
+            lock.check()
             self.folder.promote(written, by="gate")
         for note in dict.fromkeys(verdict.note for verdict in found.verdicts if verdict.note):
             inform(f"Drift beyond the gate's limits is accepted: {note}.")
@@ -359,7 +354,7 @@ class Refresh:
             return False
         return not attempt.counts["restored"] and attempt.counts["carried"] == self.table.num_rows(head)
 
-    def _write(self, attempt: Attempt, plan: Plan | None, lease: Lease) -> int:
+    def _write(self, attempt: Attempt, plan: Plan | None, lock: Claim) -> int:
         """Make a version of what was computed; returns its number."""
         rows = iter(())
         if plan is not None:
@@ -369,7 +364,7 @@ class Refresh:
         restored = attempt.restored()
         if restored:
             rows = chain(rows_of(self.table, self.folder.latest, restored), rows)
-        lease.check()
+        lock.check()
         return self.table.replace(set(attempt.carried()), rows, attempt.name)
 
     def _tried(self, attempt: Attempt, version: int) -> AttemptFacts:

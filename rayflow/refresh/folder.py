@@ -14,7 +14,8 @@
       held-out/                  each day's held-out rows, and the pool that each model was evaluated on
       rewards/                   the checks of the reward, and retrained rewards (see `reward.serving`)
       deleted.txt                the hashes of deleted prompts, which no file brings back
-      lease/00000007.json        who works here (see `lease`)
+      .lock                      who changes the table
+      locks/training, serving    who trains, and who changes the model in service
       attempts/2026-11-20-1/     one try at a date: config.yaml, plan.json, todo.jsonl, run/, done.json, report.html
       trained/version-3/         the run that trained on that version, where `train` is asked for
       exports/groups-3/          the version as that run reads it; there until it is done
@@ -28,14 +29,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable
+from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal
 
 from rayflow.errors import ArtifactError
 from rayflow.migrate.door import TABLE, migrate
+from rayflow.pipeline.run_dir import locked
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bucket_lock import PROBE, probe
 from rayflow.storage.files import create_json, numbers, read_json, replacing, write_json
+from rayflow.storage.lock import Claim
 from rayflow.storage.paths import Place, as_place, names_in
 from rayflow.storage.versions import Format
 
@@ -98,7 +102,6 @@ class RefreshFolder:
         self.versions = self.root / "versions"
         self.promotions = self.root / "promoted"
         self.days = self.root / "days"
-        self.lease = self.root / "lease"
         self.attempts = self.root / "attempts"
         self.history = self.root / "history"
         self.discards = self.root / "discarded"
@@ -151,8 +154,25 @@ class RefreshFolder:
         if not (self.root / _MARK).exists():
             self.root.mkdir(parents=True, exist_ok=True)
             create_json(self.root / _MARK, {"name": name, "created": time.time(), "format": TABLE.number})
-        for folder in (self.versions, self.promotions, self.days, self.lease, self.attempts):
+        for folder in (self.versions, self.promotions, self.days, self.attempts):
             folder.mkdir(exist_ok=True)
+
+    def locked(
+        self, doing: str, part: Literal["training", "serving"] | None = None
+    ) -> AbstractContextManager[Claim]:
+        """The lock of the table, or of a part that changes independently: a rollback need not wait for a training.
+
+        Args:
+            doing: the date or the command, for another process that finds the lock held.
+            part: "serving" is held while the pointer is changed, the hook runs, or models are removed.
+
+        Raises:
+            BusyError: another process holds it.
+        """
+        migrate(self.root, is_own=True)
+        directory = self.root if part is None else self.root / "locks" / part
+        directory.mkdir(parents=True, exist_ok=True)
+        return locked(directory, doing)
 
     @property
     def last_config(self) -> Place | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 import time
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any
 
@@ -42,7 +42,6 @@ from rayflow.refresh.model.serving import (
     pointer_for,
     put_in_service,
     required_pointer,
-    serving_lease,
     store_pointer,
     successor,
 )
@@ -54,7 +53,6 @@ from rayflow.refresh.reward.feedback import FeedbackStep
 from rayflow.refresh.reward.serving import read_checks, with_served_reward
 from rayflow.refresh.table.held_out import with_held_out_pool, without_deleted
 from rayflow.runtime.signals import exit_code, stoppable
-from rayflow.storage.lease import Lease
 
 HELD_BACK = 3
 """Exit code of a night whose table version, or whose model, did not pass its gate."""
@@ -179,7 +177,7 @@ class Night:
             if step.has_work and not self._dry_run:
                 self._enter("reward")
                 ask_cluster(self._config.compute)
-                with Lease(folder.lease, self._config.refresh.lease_seconds).held(self._date, inform):
+                with folder.locked(self._date):
                     step.run()
             for warning in step.warnings:
                 warn(warning)
@@ -196,7 +194,7 @@ class Night:
         if due_rollback(folder, pointer) is None:
             return False
         self._enter("promotion")
-        with self._serving("a rollback") as serving:
+        with folder.locked("a rollback", "serving") as serving:
             before = required_pointer(folder)
             if (rollback := due_rollback(folder, before)) is not None:  # a person may have been faster
                 message = (
@@ -220,7 +218,7 @@ class Night:
         if is_stored(folder, pointer) and hook.configured(options) == hook and not hook.is_due(pointer):
             return pointer
         folder.create(self._config.name)
-        with self._serving("deployment"):
+        with folder.locked("deployment", "serving"):
             pointer = pointer_for(folder, self._config.model)
             if not is_stored(folder, pointer):
                 store_pointer(folder, pointer)
@@ -297,9 +295,7 @@ class Night:
     def _train_and_promote(self, options: PromoteOptions) -> None:
         """One night at a time, so that each trains from the model that the night before has promoted."""
         folder = self._folder
-        (folder.lease / "training").mkdir(parents=True, exist_ok=True)
-        lease = Lease(folder.lease / "training", self._config.refresh.lease_seconds)
-        with lease.held(f"training for {self._date}", inform):
+        with folder.locked(f"training for {self._date}", "training") as lock:
             version, pointer = folder.latest, required_pointer(folder)
             assert version is not None
             if pointer.find(version) is not None or is_model_removed(folder, version):
@@ -329,8 +325,8 @@ class Night:
                 )
                 return
             self._enter("promotion")
-            with self._serving(f"promotion of model {version}") as serving:
-                lease.check()
+            with folder.locked(f"promotion of model {version}", "serving") as serving:
+                lock.check()
                 serving.check()
                 self._promote(result, pointer)
                 self._clean_models()
@@ -421,9 +417,6 @@ class Night:
             self._add_warnings(warning)
         training.run(self._retry_failed)
         return True
-
-    def _serving(self, what: str) -> AbstractContextManager[Lease]:
-        return serving_lease(self._folder, what, inform, self._config.refresh.lease_seconds)
 
     def _clean_models(self) -> None:
         if removed := clean_models(self._folder, self._config):

@@ -15,7 +15,6 @@ from typing import Any
 
 import pyarrow.compute as pc
 
-from rayflow.config.refresh import RefreshOptions
 from rayflow.core import formatting as words
 from rayflow.core.events import inform
 from rayflow.errors import ArtifactError, ConfigError
@@ -33,7 +32,6 @@ from rayflow.refresh.model.serving import (
     ServedModel,
     put_in_service,
     required_pointer,
-    serving_lease,
     store_pointer,
     successor,
 )
@@ -42,7 +40,7 @@ from rayflow.refresh.reward.serving import roll_back_reward
 from rayflow.refresh.table.changes import Attempt, rows_of
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.refresh.table.measure import COLUMNS, measure
-from rayflow.storage.lease import Lease
+from rayflow.storage.lock import Claim
 from rayflow.storage.paths import Place, as_place
 
 Location = str | os.PathLike[str] | Place
@@ -60,7 +58,7 @@ def promote_version(path: Location, version: int | None) -> Entry:
     folder, entry = RefreshFolder.open(as_place(path)), Entry(action="promote")
     if version is None:
         raise ConfigError("Specify which version to promote: --version N.")
-    with _table_lease(folder, f"promotion of version {version}") as lease:
+    with folder.locked(f"promotion of version {version}") as lock:
         record, latest = folder.record(version), folder.latest
         if latest is not None and version <= latest:
             raise ConfigError(
@@ -72,7 +70,7 @@ def promote_version(path: Location, version: int | None) -> Entry:
                 f"Version {version} was discarded. To compute its day again, refresh --date {record.date}."
             )
         _check_readable(folder, record, "promoted", "Promote a later version, or run the refresh again.")
-        lease.check()
+        lock.check()
         folder.promote(version, by="hand", restores=record.restores)
         Attempt(folder.attempts / record.attempt).finish_days(folder, version)
     return _done(folder, entry, f"Promoted version {version} manually.", table=_current(folder))
@@ -89,9 +87,9 @@ def rollback_table(path: Location, version: int | None = None) -> Entry:
         ConfigError: there is no earlier version, or the named one was never promoted.
     """
     folder, entry = RefreshFolder.open(as_place(path)), Entry(action="rollback")
-    with _table_lease(folder, "rollback") as lease:
+    with folder.locked("rollback") as lock:
         before = folder.lineage()
-        told = [_restore(folder, _previous(folder) if version is None else version, lease)]
+        told = [_restore(folder, _previous(folder) if version is None else version, lock)]
     if undone := [each for each in before if each not in folder.lineage()]:
         told.append(
             f"The next refresh recomputes the prompts of version {', '.join(map(str, undone))}. To drop them "
@@ -114,7 +112,7 @@ def discard_version(path: Location, version: int | None) -> Entry:
     if version is None:
         raise ConfigError("Specify which version to discard: --version N.")
     table, told = PreferenceTable(folder.table), []
-    with _table_lease(folder, f"discarding version {version}") as lease:
+    with folder.locked(f"discarding version {version}") as lock:
         record, lineage = folder.record(version), folder.lineage()
         if record.operation is not None:
             raise ConfigError(
@@ -138,11 +136,11 @@ def discard_version(path: Location, version: int | None) -> Entry:
             advice = "Recompute the day instead, with --recompute."
             _check_readable(folder, folder.record(parent), "restored", advice)
         if parent is not None and lineage[-1] == version:
-            told.append(_restore(folder, parent, lease))
+            told.append(_restore(folder, parent, lock))
         elif in_service:
-            told.append(_remove_rows(folder, attempt, parent or 0, lease))
+            told.append(_remove_rows(folder, attempt, parent or 0, lock))
         # Last: if this is interrupted, the prompts are computed again, which loses nothing.
-        lease.check()
+        lock.check()
         folder.discard(version, ids, _days_of(folder, record), table.head)
     dropped = (
         f"Discarded version {version} of {record.date}. Its {words.count(len(ids), 'computed prompt')} come back "
@@ -161,9 +159,7 @@ def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool) -> Entry:
     folder, entry = RefreshFolder.open(as_place(path)), Entry(action="delete")
     if not wanted.text.strip():
         raise ConfigError("--delete needs a text that the rows contain, or a row's id.")
-    (folder.lease / "training").mkdir(parents=True, exist_ok=True)
-    training = Lease(folder.lease / "training", RefreshOptions().lease_seconds)
-    with _table_lease(folder, "a deletion") as lease, training.held("a deletion", inform):
+    with folder.locked("a deletion") as lock, folder.locked("a deletion", "training"):
         found = find_rows(folder, wanted)
         if not (found.prompts or found.is_quoted):
             raise ConfigError(f"No row of {folder.root} matches, so nothing was deleted.")
@@ -174,7 +170,7 @@ def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool) -> Entry:
             raise ConfigError(f"Found {prompts}. Nothing was deleted: add --yes to erase them for good.")
         if found.prompts:
             folder.add_deleted(found.keys)
-            _write_without(folder, found.ids, lease)
+            _write_without(folder, found.ids, lock)
         lost = erase_copies(folder, found)
     if not found.prompts:
         quoted = "Deleted quotes of the text. No stored row has it, but an earlier model may have learned from one."
@@ -185,10 +181,10 @@ def delete_rows(path: Location, wanted: RowFilter, is_confirmed: bool) -> Entry:
     return _done(folder, entry, *told, _learners(folder, found), table=_current(folder))
 
 
-def _write_without(folder: RefreshFolder, ids: set[str], lease: Lease) -> None:
+def _write_without(folder: RefreshFolder, ids: set[str], lock: Claim) -> None:
     """A new version with the promoted rows, except these. The next refresh recomputes held-back rows."""
     table, latest, records = PreferenceTable(folder.table), folder.latest, folder.records()
-    lease.check()
+    lock.check()
     new = table.replace(
         _ids(table, latest or 0) - ids, (), f"deletion-{secrets.token_hex(4)}", source=latest or 0
     )
@@ -202,7 +198,7 @@ def _write_without(folder: RefreshFolder, ids: set[str], lease: Lease) -> None:
     if latest is None:
         folder.write_record(replace(record, passed=False))
     else:
-        _promote_new(folder, record, lease)
+        _promote_new(folder, record, lock)
 
 
 def _learners(folder: RefreshFolder, found: Matches) -> str:
@@ -285,7 +281,7 @@ def deploy_model(path: Location) -> Entry:
     """
     folder, entry = RefreshFolder.open(as_place(path)), Entry(action="deploy")
     required_pointer(folder)
-    with serving_lease(folder, "deployment", inform):
+    with folder.locked("deployment", "serving"):
         if not read_deployment(folder).command:
             raise ConfigError("There is no deploy hook. Set refresh.promote.deploy, and run a refresh.")
         pointer = required_pointer(folder)
@@ -305,7 +301,7 @@ def _changing_model(
     folder: RefreshFolder, action: history.Action, by: str, deploys: bool
 ) -> Iterator[_Change]:
     required_pointer(folder)
-    with serving_lease(folder, "a change of the model in service", inform) as lease:
+    with folder.locked("a change of the model in service", "serving") as lock:
         change = _Change(required_pointer(folder), Entry(action=action))
         yield change
         model, before = change.model, change.pointer
@@ -320,7 +316,7 @@ def _changing_model(
         check_model_folder(model.location(folder))
         if objection := raters_objection(model.location(folder)):
             raise ConfigError(f"Model {model.version} is not put in service. {objection}")
-        lease.check()
+        lock.check()
         pointer = put_in_service(folder, before, model, by)
         told = f"Model {pointer.version} is in service in place of model {before.version}: {pointer.model}"
         if by == "rollback":
@@ -358,12 +354,6 @@ def _done(folder: RefreshFolder, entry: Entry, *told: str, **fields: Any) -> Ent
     return entry
 
 
-@contextmanager
-def _table_lease(folder: RefreshFolder, what: str) -> Iterator[Lease]:
-    with Lease(folder.lease, RefreshOptions().lease_seconds).held(what, inform) as lease:
-        yield lease
-
-
 def _current(folder: RefreshFolder) -> TableResult | None:
     return None if folder.latest is None else TableResult.of(folder.record(folder.latest), "promoted")
 
@@ -397,7 +387,7 @@ def _check_kept(folder: RefreshFolder, version: int) -> None:
         )
 
 
-def _restore(folder: RefreshFolder, version: int, lease: Lease) -> str:
+def _restore(folder: RefreshFolder, version: int, lock: Claim) -> str:
     """Promote a new version with the files of an earlier one; returns the sentence for it."""
     record, state = folder.record(version), folder.state_of(version)
     restores = record.restores or version
@@ -412,30 +402,30 @@ def _restore(folder: RefreshFolder, version: int, lease: Lease) -> str:
     _check_readable(
         folder, record, "restored", f"`rayflow table {folder.root}` lists the versions that are kept."
     )
-    lease.check()
+    lock.check()
     new = PreferenceTable(folder.table).replace(None, (), f"rollback-{secrets.token_hex(4)}", source=version)
-    _promote_new(folder, replace(record, version=new, operation="rollback", restores=restores), lease)
+    _promote_new(folder, replace(record, version=new, operation="rollback", restores=restores), lock)
     told = f"Rolled back to version {version}: readers get its rows as version {new}."
     return " ".join([told, *roll_back_reward(folder, version)])
 
 
-def _remove_rows(folder: RefreshFolder, attempt: str, parent: int, lease: Lease) -> str:
+def _remove_rows(folder: RefreshFolder, attempt: str, parent: int, lock: Claim) -> str:
     """Promote a new version without an attempt's rows, and with those of `parent` that they replaced."""
     table, latest = PreferenceTable(folder.table), folder.latest
     assert latest is not None
     removed = _ids(table, latest, attempt)
-    lease.check()
+    lock.check()
     staying, earlier = _ids(table, latest) - removed, rows_of(table, parent, sorted(removed))
     new = table.replace(staying, earlier, f"discard-{secrets.token_hex(4)}", source=latest)
     measures = {"whole": measure(table.batches(new, COLUMNS)).to_dict()}
     record = replace(
         folder.record(latest), version=new, measures=measures, operation="discard", restores=None
     )
-    _promote_new(folder, record, lease)
+    _promote_new(folder, record, lock)
     return f"Readers get version {new}, without {words.count(len(removed), 'row')} of it."
 
 
-def _promote_new(folder: RefreshFolder, record: VersionRecord, lease: Lease) -> None:
+def _promote_new(folder: RefreshFolder, record: VersionRecord, lock: Claim) -> None:
     """Record and promote a version that an operator made. `record` is a copy of its source's."""
     whole = record.measures["whole"]
     counts = {
@@ -458,7 +448,7 @@ def _promote_new(folder: RefreshFolder, record: VersionRecord, lease: Lease) -> 
             passed=True,
         )
     )
-    lease.check()
+    lock.check()
     folder.promote(record.version, by=str(record.operation), restores=record.restores)
 
 

@@ -128,7 +128,7 @@ def is_run_gone(folder: RefreshFolder, version: int) -> bool:
 
 
 def clean_models(folder: RefreshFolder, config: RefreshConfig) -> list[int]:
-    """Remove training runs but for their reports; returns their versions. With `promote`, call under both leases.
+    """Remove training runs but for their reports; returns their versions. With `promote`, call under both locks.
 
     Whatever `retention.models` says, these stay: the newest, the model in service and the one that it replaced, the one
     that was last deployed, those that the configuration names, and the base model of an adapter that stays.

@@ -1,1 +1,1 @@
-"""Bytes on a disk or in a bucket: paths, atomic files, artifacts, locks and leases."""
+"""Bytes on a disk or in a bucket: paths, atomic files, artifacts and locks."""

@@ -1,4 +1,4 @@
-"""The lock on a run in a bucket, and the probe of what it counts on: writes that happen only on a condition.
+"""The lock on a job in a bucket, and the probe of what it counts on: writes that happen only on a condition.
 
 The record and its heartbeat are those of `lock`. The store's conditions make a takeover atomic, and every write below
 the directory is fenced: an owner that was only asleep finds out before its next write.
@@ -57,7 +57,7 @@ def delete_probes(folder: Bucket) -> None:
 
 
 @contextlib.contextmanager
-def bucket_lock(folder: Bucket, beat_s: float = BEAT_S) -> Iterator[None]:
+def bucket_lock(folder: Bucket, beat_s: float = BEAT_S, doing: str = "") -> Iterator[Claim]:
     """Hold the lock of `folder` while the block runs; as `lock.folder_lock`.
 
     Raises:
@@ -65,12 +65,12 @@ def bucket_lock(folder: Bucket, beat_s: float = BEAT_S) -> Iterator[None]:
         LeaseError: from a write of this process below `folder`, after another one has taken over.
     """
     probe(folder)
-    claim = Claim(folder / ".lock", folder, beat_s)
+    claim = Claim(folder / ".lock", folder, beat_s, doing)
     claim.acquire(has_ended=is_gone)
     with claim.held():
         FENCES[str(folder)] = claim.check
         try:
             delete_probes(folder)
-            yield
+            yield claim
         finally:
             del FENCES[str(folder)]

@@ -1,4 +1,4 @@
-"""The lock on a run's directory: one process works in it, and another one is told which.
+"""The lock on a job's directory: one process works in it, and another one is told which.
 
 The owner writes its record to `.lock` and renews it as a heartbeat, each time only over the version that it wrote
 last. Another process watches the record, and takes over if it stands still. No clocks are compared.
@@ -38,12 +38,13 @@ _RECORD_BYTES = 1024
 
 
 @contextlib.contextmanager
-def folder_lock(folder: Path, beat_s: float = BEAT_S) -> Iterator[None]:
+def folder_lock(folder: Path, beat_s: float = BEAT_S, doing: str = "") -> Iterator[Claim]:
     """Hold the lock of `folder` while the block runs.
 
     Args:
         folder: exists already.
         beat_s: seconds between two heartbeats; every process that uses the folder must have the same.
+        doing: the work in a few words, where several commands share the lock. It stays in the released record.
 
     Raises:
         LockedError: another process holds it: on which machine, its id, since when.
@@ -57,21 +58,23 @@ def folder_lock(folder: Path, beat_s: float = BEAT_S) -> Iterator[None]:
         return owner.get("machine") == _machine() if owner else is_new
 
     with stream, _file_lock(path):
-        claim = Claim(_RecordFile(path, stream), folder, beat_s)
+        claim = Claim(_RecordFile(path, stream), folder, beat_s, doing)
         with writing(path):
             if claim.acquire(has_ended):
                 time.sleep(beat_s)  # if two nodes take over at once, the later writer has the directory
                 claim.confirm()
         with claim.held():
-            yield
+            yield claim
 
 
 class Claim:
     """This process's record in the `.lock` file of a directory."""
 
-    def __init__(self, file: Bucket | _RecordFile, folder: Place, beat_s: float) -> None:
+    def __init__(self, file: Bucket | _RecordFile, folder: Place, beat_s: float, doing: str = "") -> None:
         self._file, self._folder, self._beat_s = file, folder, beat_s
         self._record = own_record() | {"claim": secrets.token_hex(8)}
+        self._work = {"doing": doing, "since": self._record["since"]} if doing else {}
+        self._record |= self._work
         self._version: Version | None = None
         self._last_beat = 0.0
         self._is_lost = False
@@ -107,7 +110,7 @@ class Claim:
                 yield
         finally:
             with contextlib.suppress(*STORAGE_ERRORS):  # a silent record is taken over anyway
-                self._write({"released": time.time()})
+                self._write(self._work | {"released": time.time()})
 
     def check(self) -> None:
         """Raise `LeaseError` once another process has taken over, which it can only after three missed heartbeats."""
@@ -224,6 +227,8 @@ def _busy(folder: Place, owner: Record) -> LockedError:
             f": process {owner['pid']} of {owner.get('user')} on {owner.get('host')}, "
             f"since {since:%Y-%m-%d %H:%M:%S} UTC"
         )
+    if doing := owner.get("doing"):
+        return LockedError(f"Another process is working in {folder} ({doing}){who}. Wait for it.")
     return LockedError(
         f"Another process is working in {folder}{who}. Wait for it, or give this run another name."
     )

@@ -1,4 +1,4 @@
-"""Whether a process works in a directory, by its lock or its lease. Nothing is locked, and nothing is waited for."""
+"""Whether a process works in a directory, by its lock. Nothing is locked, and nothing is waited for."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Literal
 
 from rayflow.runtime.processes import is_alive, is_gone
-from rayflow.storage.files import numbers, read_json
 from rayflow.storage.lock import owner_in
 from rayflow.storage.paths import Place
 
@@ -41,31 +40,15 @@ def is_table(directory: Place) -> bool:
 
 def owner_of(directory: Place) -> Owner:
     """Of a job's directory or a table's."""
-    return _of_lease(directory / "lease") if is_table(directory) else _of_lock(directory / ".lock")
-
-
-def _of_lock(lock: Place) -> Owner:
+    lock = directory / ".lock"
     try:
         record = owner_in(lock.read_bytes())
         updated = lock.stat().st_mtime
     except FileNotFoundError:
         return Owner("released")
-    who = (record.get("since"), record.get("released", updated), record.get("host"), record.get("pid"))
+    times = (record.get("since"), record.get("released", updated))
+    who = (*times, record.get("host"), record.get("pid"), record.get("doing", ""))
     if "released" in record:
         return Owner("released", *who)
     is_running = is_alive(record) or (not is_gone(record) and time.time() - updated < SILENT_S)
-    return Owner("running" if is_running else "killed", *who)
-
-
-def _of_lease(directory: Place) -> Owner:
-    newest = max(numbers(directory), default=0)
-    if not newest:
-        return Owner("released")
-    path = directory / f"{newest:08d}.json"
-    record = read_json(path)
-    process = record["owner"]
-    who = (record["acquired"], path.stat().st_mtime, process["host"], process["pid"], record["doing"])
-    if record["released"]:
-        return Owner("released", *who)
-    is_running = is_alive(process) or (not is_gone(process) and time.time() < record["expires"])
     return Owner("running" if is_running else "killed", *who)

@@ -25,10 +25,9 @@ from rayflow.pipeline.progress import status_file
 from rayflow.pipeline.progress.events import Progress, StageStatus
 from rayflow.pipeline.progress.status_file import PROGRESS, note_lost_node, published
 from rayflow.pipeline.progress.status_log import read_log
-from rayflow.pipeline.run_dir import open_run
+from rayflow.pipeline.run_dir import locked, open_run
 from rayflow.pipeline.status import read_status
 from rayflow.runtime.processes import this_process
-from rayflow.storage.lease import Lease
 from tests.pipeline.helpers import run_data, with_settings
 
 SAMPLING = StageStatus("sample", "running", 5, 10, rate=0.5, tokens_per_second=1200.0, seconds_left=10.0)
@@ -111,9 +110,9 @@ def test_rounds_and_tables_show_the_run_that_is_at_work(settings: dict, tmp_path
     )
 
     table = tmp_path / "table"
-    (table / "lease").mkdir(parents=True)
+    (table / "locks").mkdir(parents=True)
     (table / "refresh.json").write_text("{}")
-    with Lease(table / "lease", 60).held("2026-11-20"):
+    with locked(table, "2026-11-20"):
         half_sampled(with_settings(settings, runs_dir=str(table / "attempts" / "2026-11-20-1"), name="run"))
         found = read_status(table)
     assert (found.state, found.part, found.stage) == ("running", "attempts/2026-11-20-1/run", "sample")
@@ -123,7 +122,7 @@ def test_rounds_and_tables_show_the_run_that_is_at_work(settings: dict, tmp_path
         found = read_status(table)
     assert (found.state, found.part) == ("running", "trained/version-1")
     with pytest.raises(ArtifactError, match="is not a run directory"):
-        read_status(table / "lease")
+        read_status(table / "locks")
 
 
 OUTPUT = """small  /shared/runs/small

@@ -35,7 +35,7 @@ def count_changes(root: str, moment: int) -> list[int]:
         if event not in CHANGES and not writes:
             return
         path = str(arguments[0])
-        if not path.startswith(root) or "/run/" in path or "/lease/" in path:
+        if not path.startswith(root) or "/run/" in path or "/locks/" in path:
             return
         seen[0] += 1
         if seen[0] == moment:

@@ -21,7 +21,6 @@ from rayflow.refresh.history import Entry
 from rayflow.refresh.night import run_night
 from rayflow.refresh.operations import discard_version, promote_version, rollback_table
 from rayflow.sources.files.locate import data_files
-from rayflow.storage.lease import Lease
 from tests.refresh.conftest import DAYS, Nightly
 
 KIND_WORDS = "sample.engine.words=[good, great, wonderful, lovely, the, film, bad]"
@@ -232,7 +231,7 @@ def test_a_day_is_computed_again_from_its_present_data(daily: Daily, monkeypatch
 def test_every_night_is_in_the_history(daily: Daily, held_back: int) -> None:
     with pytest.raises(DataError):
         daily.night(2)
-    with Lease(daily.root.lease, 60).held("another"), pytest.raises(BusyError):
+    with daily.root.locked("another"), pytest.raises(BusyError):
         daily.night(2, [])
     silent = Entry(date=DAYS[2], owner={"host": "elsewhere", "pid": 1}, expires=time.time() + 600)
     silent = history.store(daily.root, silent)

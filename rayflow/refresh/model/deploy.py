@@ -77,7 +77,7 @@ def read_deployment(folder: RefreshFolder) -> Deployment:
 
 
 def store_deployment(folder: RefreshFolder, deployment: Deployment) -> None:
-    """Replace `deploy.json`; call under the serving lease."""
+    """Replace `deploy.json`; call under the serving lock."""
     write_json(folder.root / _FILE, asdict(deployment) | {"format": FORMAT.number})
 
 
@@ -95,7 +95,7 @@ def check_hook(options: PromoteOptions) -> None:
 
 
 def deploy(folder: RefreshFolder, pointer: Pointer) -> None:
-    """Run the hook for the model in service, and record its success; call under the serving lease.
+    """Run the hook for the model in service, and record its success; call under the serving lock.
 
     Raises:
         DeployError: it could not be started, ended with another exit code than 0, or timed out.

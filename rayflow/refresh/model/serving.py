@@ -1,24 +1,20 @@
 """The pointer to the model in service: `serving.json` in the table's directory.
 
 It is one file, replaced atomically on a disk and in a bucket, so a reader sees the old model or the new one. It is
-changed only under `serving_lease`, which is short: a rollback does not wait for a night's training.
+changed only under the serving lock, which is held briefly: a rollback does not wait for a night's training.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
-from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
-from rayflow.config.refresh import RefreshOptions
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import base_of, is_hub_id, model_digest, resolve_model
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.storage.files import numbers, read_json, write_json
-from rayflow.storage.lease import Lease
 from rayflow.storage.paths import Place, as_place
 from rayflow.storage.versions import Format
 
@@ -128,17 +124,6 @@ def required_pointer(folder: RefreshFolder) -> Pointer:
     return pointer
 
 
-def serving_lease(
-    folder: RefreshFolder,
-    what: str,
-    say: Callable[[str], None] | None = None,
-    seconds: float = RefreshOptions().lease_seconds,
-) -> AbstractContextManager[Lease]:
-    """Held while the pointer is changed, the hook runs, or models are removed."""
-    (folder.lease / "serving").mkdir(parents=True, exist_ok=True)
-    return Lease(folder.lease / "serving", seconds).held(what, say)
-
-
 def pointer_for(folder: RefreshFolder, model: str) -> Pointer:
     """The pointer as it is to be for a configuration with this `model`; nothing is written.
 
@@ -187,12 +172,12 @@ def is_stored(folder: RefreshFolder, pointer: Pointer) -> bool:
 
 
 def store_pointer(folder: RefreshFolder, pointer: Pointer) -> None:
-    """Replace `serving.json`; call under the lease."""
+    """Replace `serving.json`; call under the lock."""
     write_json(folder.root / POINTER, pointer.to_dict() | {"format": FORMAT.number})
 
 
 def put_in_service(folder: RefreshFolder, pointer: Pointer, model: ServedModel, by: str) -> Pointer:
-    """Point at another model; call under the lease, with the pointer that was read under it."""
+    """Point at another model; call under the lock, with the pointer that was read under it."""
     location = model.location(folder)
     served = {each.version: each for each in (*pointer.served, model)}
     changed = Pointer(

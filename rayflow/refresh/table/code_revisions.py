@@ -95,6 +95,6 @@ class CodeRevisions:
         return f"{self.summary} {_CONSEQUENCES[next(iter(self.changes))]}"
 
     def store(self) -> None:
-        """Call while the lease is held."""
+        """Call while the lock is held."""
         if self.history:
             write_json(self.root / _FILE, self.history)

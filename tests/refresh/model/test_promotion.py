@@ -379,7 +379,7 @@ class Killed(BaseException):
 def test_a_night_that_dies_at_any_write_ends_the_same(loop: Loop, monkeypatch: pytest.MonkeyPatch) -> None:
     loop.bring(1, range(20, 22))
     runs, saved = loop.folder / "runs", shutil.copytree(loop.folder / "runs", loop.folder / "saved")
-    ignored = ("/run/", "/lease/", "report.html", "/summary.json", "metrics", "/rescore/")
+    ignored = ("/run/", "/locks/", "report.html", "/summary.json", "metrics", "/rescore/")
     for moment in itertools.count(1):
         count = itertools.count(1)
 

@@ -14,7 +14,6 @@ from rayflow.refresh.retention import DAY, versions_to_keep
 from rayflow.refresh.table import delta as table_module
 from rayflow.refresh.table.delta import SCHEMA, PreferenceTable, lengths
 from rayflow.refresh.table.measure import measure
-from rayflow.storage.lease import Lease
 from tests.refresh.conftest import DAYS, Nightly
 
 
@@ -199,7 +198,7 @@ def test_a_held_back_version_whose_data_retention_removed_cannot_be_promoted(nig
     ):
         promote_version(nightly.root.root, older)
     assert nightly.root.latest == good and nightly.root.day(DAYS[1]) is None
-    with Lease(nightly.root.lease, 60).held("2026-11-04"), pytest.raises(BusyError, match="2026-11-04"):
+    with nightly.root.locked("2026-11-04"), pytest.raises(BusyError, match="2026-11-04"):
         promote_version(nightly.root.root, newer)
     promote_version(nightly.root.root, newer)
     assert nightly.root.latest == newer and nightly.root.day(DAYS[2]) == newer and len(nightly.rows()) == 20
