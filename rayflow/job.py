@@ -1,7 +1,7 @@
 """A job from start to report: its plan is made, checked and carried out, and its report is written.
 
 The commands call these functions with checked settings, and listen to their events. `run` trains a policy, once or in
-`rounds`. Training a reward model, evaluating and generating go the same way with plans of their own (`run_other`).
+`rounds`. Training a reward model and evaluating a policy go the same way with plans of their own (`run_other`).
 """
 
 from __future__ import annotations
@@ -140,12 +140,12 @@ def _plan_of_run(config: RunConfig) -> Plan:
 
 
 def run_other(
-    config: RewardConfig | EvaluateConfig | GenerateConfig,
+    config: RewardConfig | EvaluateConfig,
     force: Sequence[str] = (),
     dry_run: bool = False,
     retry_failed: bool = False,
 ) -> None:
-    """Train a reward model, evaluate or generate, and write the result; `dry_run` only checks and prints the plan."""
+    """Train a reward model or evaluate a policy, and write the report; `dry_run` only checks and prints the plan."""
     with announced_job(config, dry_run) as announcement:
         if not dry_run:
             ask_cluster(config.compute)
@@ -206,8 +206,7 @@ def _report(plan: Plan, is_gated: bool = False) -> tuple[Place, str]:
     path, lead = kind_of(plan.config).report(plan)
     emit(Notice(f"\n{lead}", "paragraph"))
     _say_model(plan, plan.config.root, is_gated)
-    label = "Output" if isinstance(plan.config, GenerateConfig) else "Report"
-    inform(str(path), label=f"{label}:")
+    inform(str(path), label="Report:")
     return path, lead
 
 

@@ -33,13 +33,13 @@ def generate(
 
     It uses the training's template and system message, and greedy decoding. Run it again to resume.
     """
-    from rayflow import job
+    from rayflow.generation.run import run_generation
     from rayflow.generation.settings import generation_config
     from rayflow.storage.files import replacing
 
     config = generation_config(source, data, output, set_ or [])
     if save_config is None:
-        job.run_other(config, force_stage or (), dry_run, retry_failed)
+        run_generation(config, force_stage or (), dry_run, retry_failed)
         return
     with replacing(save_config) as pending:
         pending.write_text(config.to_yaml(), encoding="utf-8")

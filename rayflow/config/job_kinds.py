@@ -22,7 +22,7 @@ class JobKind:
         takes: which of the options that `rayflow submit` passes on the command has.
         script: its entry point in `jobs/`, without .py.
         plan_name: makes a plan of a configuration; None where the job makes several.
-        report_name: writes the report of a plan; None where the job makes several.
+        report_name: writes the report of a plan; None where the job makes several plans, or has no report.
         read_by: commands that read its folder, for who gives it to another one.
     """
 
@@ -95,8 +95,7 @@ JOB_KINDS = (
         command="generate",
         takes=("--force-stage", "--retry-failed"),
         script="generate",
-        plan_name="rayflow.generation.plan:build_generation_plan",
-        report_name="rayflow.generation.output:write_output",
+        plan_name="rayflow.generation.run:build_generation_plan",
         read_by="generate, status and verify",
     ),
     JobKind(

@@ -33,12 +33,12 @@ def generate(
     Raises:
         RayflowError: as `rayflow.run`.
     """
-    from rayflow import job
     from rayflow.config.load import as_overrides
+    from rayflow.generation.run import run_generation
     from rayflow.generation.settings import generation_config
 
     name = os.fspath(source) if isinstance(source, Run) else str(source)
     with _working(quiet):
         config = generation_config(name, str(data), str(output), as_overrides(overrides))
-        job.run_other(config, retry_failed=retry_failed)
+        run_generation(config, retry_failed=retry_failed)
         return typed_place(config.output)

@@ -17,7 +17,7 @@ from rayflow.core.events import inform, warn
 from rayflow.engines.schema_support import key_order
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.generation.output import check_columns
-from rayflow.generation.plan import build_generation_plan
+from rayflow.generation.run import build_generation_plan
 from rayflow.migrate.generations import stored_generation
 from rayflow.models.resolve import NO_MODEL, check_model_folder, file_of, is_encoder_decoder, resolve_model
 from rayflow.pipeline.data_versions import with_data_versions

@@ -1,16 +1,38 @@
-"""The stages of a generation: prompts, responses, and scores if the best response is kept."""
+"""A generation from start to end: the prompts are read, answered and perhaps scored, and joined with their table."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
+from rayflow import job
 from rayflow.config.generate import GenerateConfig
+from rayflow.core.events import Notice, emit, inform
 from rayflow.engines.base import SamplingOptions, engine_needs
+from rayflow.generation.output import write_output
 from rayflow.models.resolve import resolve_model
+from rayflow.pipeline.checks.cluster_gpus import ask_cluster
+from rayflow.pipeline.command import Command
 from rayflow.pipeline.plan import JobChecks, Plan
+from rayflow.pipeline.run_dir import keep_defaults
 from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.role import Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.storage.paths import Place
+
+
+def run_generation(
+    config: GenerateConfig, force: Sequence[str] = (), dry_run: bool = False, retry_failed: bool = False
+) -> None:
+    """Begin or resume a generation, whose configuration comes from `generation_config`. See `job.run` for the rest."""
+    with job.announced_job(config, dry_run) as announcement:
+        if not dry_run:
+            ask_cluster(config.compute)
+        plan = build_generation_plan(keep_defaults(config))
+        announcement.describe = job.carry_out(
+            plan, Command(force, dry_run, retry_failed=retry_failed), _finish
+        )
 
 
 def build_generation_plan(config: GenerateConfig) -> Plan:
@@ -58,3 +80,10 @@ def build_generation_plan(config: GenerateConfig) -> Plan:
         returns_all_rows=True,
     )
     return Plan(config, ((prompts,), tuple(stream)), checks=checks)
+
+
+def _finish(plan: Plan) -> tuple[Place, str]:
+    output, lead = write_output(plan)
+    emit(Notice(f"\n{lead}", "paragraph"))
+    inform(str(output), label="Output:")
+    return output, lead
