@@ -53,7 +53,7 @@ evaluate:
 
 # Workers and their resources. On a cluster, set address, num_workers and num_gpus.
 compute:
-  resident_workers: false    # `true` saves their startup, and needs more memory
+  resident_workers: false    # without this line, a laptop runs the job in one process
   shard_size: 8
   sample: {num_workers: 1, num_cpus: 1, in_flight: 6}
   score: {num_workers: 1, num_cpus: 0.25}

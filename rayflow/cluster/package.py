@@ -166,8 +166,8 @@ def _check_runs_dir(config: JobConfig) -> None:
 
 def _on_cluster(settings: dict[str, Any]) -> None:
     """A job is on the cluster already: its own address would lead somewhere else."""
-    compute = settings.get("compute", {})
-    if compute.get("runner") == "ray":
+    compute = settings.get("compute")
+    if compute is not None and compute.get("runner") != "local":
         compute["address"] = "auto"
 
 

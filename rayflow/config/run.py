@@ -323,7 +323,8 @@ class ComputeOptions(Options):
     """Workers and hardware. These settings are not part of a fingerprint, so they may change when a run is resumed.
 
     Attributes:
-        runner: "ray", or "local" for one process without Ray.
+        runner: "ray" for Ray Data and Ray Train, or "local" for one process without Ray. If unset or null, a run that
+            one process can do on one small machine is "local" (see `resident_workers`).
         address: a running Ray cluster: "auto" or host:port. If unset, Ray is started on this machine.
         shard_size: prompts per shard, the unit of saving and resuming. It is fixed once the prompts are stored.
             With `source: given` and no reward, the default is 256.
@@ -341,12 +342,13 @@ class ComputeOptions(Options):
             start. The preemption of a node does not count.
         nodes: the cluster's nodes. If set, every stage is checked against them before the job starts, and a stage
             that does not fit is an error.
-        stall_minutes: on Ray, a stage without progress for this long fails, and can be resumed. Tokens, rows, training
+        stall_minutes: a stage without progress for this long fails, and can be resumed. Tokens, rows, training
             steps and checkpoint I/O count as progress. Set it above a model's load time. 0 disables the timeout.
-        resident_workers: keep Ray, engines, rewards and trainers running between steps and rounds, and load new weights
-            into them. Their CPUs and GPUs then stay reserved for the whole run. "auto": only on one machine with
-            at most one GPU in use. Other runs use Ray Data and Ray Train, and keep their engines between rounds where
-            the cluster has room for the trainers too.
+            Training in the one process has no timeout.
+        resident_workers: keep the engine and the reward loaded between steps, and load new weights into the engine.
+            "auto": on one machine with at most one GPU in use, for rounds, a search, or vLLM and training on CPUs.
+            Without a `runner`, such a run uses one process if no pool requests more. On Ray, rounds keep their pools
+            with any value, where the cluster has room for the trainers too.
         evaluate_on_trainers: measure trained models on the trainers' node group, in a search and in the evaluation.
             Pinned pools then take the `resources` of `train`, with as many workers as fit on its GPUs. Rounds without a
             search measure on their running engines instead.
@@ -370,6 +372,24 @@ class ComputeOptions(Options):
     resident_workers: bool | Literal["auto"] = "auto"
     evaluate_on_trainers: bool = False
     fused_layers: bool | Literal["auto"] = "auto"
+
+    @model_validator(mode="before")
+    @classmethod
+    def _null_runner_is_unset(cls, data: Any) -> Any:
+        if isinstance(data, dict) and data.get("runner") is None:
+            return {name: value for name, value in data.items() if name != "runner"}
+        return data
+
+    @model_serializer(mode="wrap")
+    def _unset_runner_is_null(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
+        """A stored or submitted configuration must not turn the default into a request for Ray."""
+        settings = dump(self)
+        return settings | {"runner": None} if "runner" in settings and not self.has_runner else settings
+
+    @property
+    def has_runner(self) -> bool:
+        """Whether the configuration chooses the executor."""
+        return "runner" in self.model_fields_set
 
     @property
     def reference_pool(self) -> PoolOptions:

@@ -4,6 +4,7 @@ door.py           `migrate(directory)`, which every reader calls first, and the 
 directory.py      what a step reads and writes, and how all changes are stored at once
 runs.py, rounds.py, tables.py, verdicts.py, schedules.py    the steps
 generations.py, days.py    what only a running job can look up: a generation's name, and the files of a day
+checkpoints.py    the checkpoints that Ray Train's list does not have
 roles.py          the roles of stages that were stored without any
 corrections.py    defaults that were wrong, and how finished work stays valid without them
 settings.py       the settings that a release lacked, its defaults and its spellings

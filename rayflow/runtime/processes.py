@@ -5,6 +5,7 @@ from __future__ import annotations
 import multiprocessing
 import os
 import socket
+import sys
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -71,6 +72,17 @@ def _started(pid: int) -> str | None:
     except OSError:
         return None
     return None if fields[0] == "Z" else fields[19]
+
+
+def loopback_variables() -> dict[str, str]:
+    """The environment in which vLLM and PyTorch listen on the loopback interface only. The user's own values win."""
+    interface = "lo" if sys.platform == "linux" else "lo0"
+    variables = {
+        "VLLM_HOST_IP": "127.0.0.1",
+        "GLOO_SOCKET_IFNAME": interface,
+        "NCCL_SOCKET_IFNAME": interface,
+    }
+    return {name: os.environ.get(name, value) for name, value in variables.items()}
 
 
 @contextmanager

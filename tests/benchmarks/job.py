@@ -61,7 +61,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--kv-cache-gib", type=float, help="of both sides; vLLM preempts if it is too small")
     parser.add_argument("--train-workers", type=int, default=1, help="of rayflow")
     parser.add_argument(
-        "--resident-workers", choices=("auto", "true", "false"), default="auto", help="rayflow's setting"
+        "--runner", choices=("null", "ray", "local"), default="null", help="rayflow's compute.runner"
     )
     parser.add_argument("--repeats", type=int, default=1)
     parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu")
@@ -82,7 +82,7 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
             for side in tuple(seconds)[:: 1 if repeat % 2 == 0 else -1]:
                 begin = time.monotonic()
                 if side == "rayflow":
-                    parts[side] = by_rayflow(folder, f"run-{repeat}", arguments.resident_workers)
+                    parts[side] = by_rayflow(folder, f"run-{repeat}", arguments.runner)
                 else:
                     # As rayflow's workers are started.
                     with environment(malloc_tunables() if arguments.device == "cpu" else {}):
@@ -176,10 +176,11 @@ def prepare(arguments: argparse.Namespace, folder: Path) -> None:
     (folder / "job.yaml").write_text(yaml.safe_dump(config))
 
 
-def by_rayflow(folder: Path, name: str, resident_workers: str) -> dict[str, float]:
+def by_rayflow(folder: Path, name: str, runner: str) -> dict[str, float]:
     """`rayflow run`, and the seconds in which its stages computed. Scoring counts from the end of sampling on."""
     command = [str(Path(sys.executable).with_name("rayflow")), "run", str(folder / "job.yaml")]
-    command += ["--set", f"compute.resident_workers={resident_workers}"]
+    command += ["--set", f"compute.runner={runner}"]
+    command += ["--set", "compute.resident_workers=false"] if runner == "ray" else []
     root = folder / name
     if code := subprocess.call([*command, "--set", f"name={name}"], stdout=sys.stderr):
         raise SystemExit(f"rayflow failed with exit code {code}")

@@ -1,6 +1,6 @@
-"""The fixed cost of one more round, with resident workers and on Ray Data and Ray Train.
+"""The fixed cost of one more round, in one process and on Ray Data and Ray Train.
 
-Each side is one `rayflow run` of several rounds with real parts: vLLM, a classifier, the reference and DeepSpeed. A
+Each side is one `rayflow run` of several rounds with real parts: vLLM, a classifier, the reference and training. A
 round has two new prompts with four short responses and one optimizer step, so nearly all of its time is fixed cost. It
 is timed from the end of the round before it to its own end, and its little work is not subtracted.
 """
@@ -23,10 +23,10 @@ from tests.benchmarks import job
 TARGET_S = 10.0
 _FRACTIONS = [f"{pool}.num_cpus=0.25" for pool in ("sample", "score", "encode", "reference", "train")]
 SIDES = {
-    "resident": ["resident_workers=true"],
-    "ray-data": ["resident_workers=false"],
+    "one-process": ["runner=local"],
+    "ray-data": ["runner=ray"],
     # Ray then has room for the engine and the trainer together, also on two cores.
-    "ray-data-kept": ["resident_workers=false", *_FRACTIONS],
+    "ray-data-kept": ["runner=ray", *_FRACTIONS],
 }
 PROMPTS_PER_ROUND = 2
 
@@ -36,7 +36,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--model", default="HuggingFaceTB/SmolLM2-135M-Instruct")
     parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument("--sides", nargs="+", choices=SIDES, default=list(SIDES))
-    parser.add_argument("--runner", choices=("ray", "local"), default="ray")
     parser.add_argument("--train-workers", type=int, default=1)
     parser.add_argument(
         "--lora", action="store_true", help="train an adapter; round 2 then starts one more engine"
@@ -52,10 +51,9 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
         prepare(arguments, Path(scratch))
         seconds = {side: _rounds(arguments, Path(scratch), side) for side in arguments.sides}
     more = {side: round(statistics.median(each[1:]), 1) for side, each in seconds.items()}
-    has_both = {"resident", "ray-data"} <= set(more)
-    ratio = {"ratio": round(more["ray-data"] / more["resident"], 2)} if has_both else {}
+    has_both = {"one-process", "ray-data"} <= set(more)
+    ratio = {"ratio": round(more["ray-data"] / more["one-process"], 2)} if has_both else {}
     return {
-        "runner": arguments.runner,
         "seconds_of_rounds": seconds,
         "seconds_of_one_more_round": more,
         **ratio,
@@ -81,11 +79,10 @@ def _rounds(arguments: argparse.Namespace, folder: Path, side: str) -> list[floa
         f"rounds.num={arguments.rounds}",
         f"rounds.prompts_per_round={PROMPTS_PER_ROUND}",
         "select.num_accepted=2",
-        f"compute.runner={arguments.runner}",
         *(f"compute.{each}" for each in SIDES[side]),
         *(["train.adapter.kind=lora"] if arguments.lora else []),
     ]
-    if arguments.device == "cuda":  # only pools with equal GPUs share workers
+    if arguments.device == "cuda":  # the engine takes the whole GPU
         settings += ["compute.sample.num_gpus=1", "compute.score.num_gpus=0"]
     command = [sys.executable, "-m", "rayflow", "run", str(folder / "job.yaml")]
     begin = time.time()

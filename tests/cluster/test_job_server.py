@@ -236,7 +236,7 @@ def test_a_submitted_job_evaluates_its_checkpoints_under_ray_train(
     for stage in ("sample", "score", "eval-sample-policy"):
         assert list((root / "logs").glob(f"{stage}-*.log")), f"{stage} ran in no actor of Ray Data"
     assert {path.name for path in train.folder.glob("logs/worker-*.log")} == {"worker-0.log", "worker-1.log"}
-    assert not list(root.glob("logs/resident-*"))
+    assert not list(root.glob("logs/pool-*"))
     for name in ("sample", "score", "select", "pair", "reference", "eval-sample-policy", "evaluate"):
         assert len(stored[name]) == len({row["prompt_id"] for row in stored[name]}) == 10, name
     # The engine's own untempered log-probs and the reference pass are two computations of one number.

@@ -34,7 +34,7 @@ def mean_difference(root: Path, model: str, device: str) -> float:
     return float(np.abs(differences).mean())
 
 
-@pytest.mark.parametrize("runner", ["ray", "local"])
+@pytest.mark.parametrize("runner", [None, "local"])
 @pytest.mark.parametrize("adapter", [None, {"kind": "lora"}], ids=["full", "lora"])
 def test_an_engine_wakes_up_with_the_last_rounds_weights(
     settings: dict[str, Any], command: Command, tmp_path: Path, device: str, runner: str, adapter: Any
@@ -55,8 +55,8 @@ def test_an_engine_wakes_up_with_the_last_rounds_weights(
     settings["train"] |= {"adapter": adapter, "learning_rate": 1e-3}
     settings["rounds"] = {"num": 3}
     said = finish(command, tmp_path)
-    logs = "".join(path.read_text() for path in tmp_path.glob("runs/gpu/logs/resident-*.log"))
-    assert "restart at every step" not in said and "resident worker failed" not in said
+    logs = "".join(path.read_text() for path in tmp_path.glob("runs/gpu/round-*/logs/driver.log"))
+    assert "again at every step" not in said and "with a new engine" not in said
     assert "into the running engine" not in said + logs
     last = tmp_path / "runs" / "gpu" / "round-3"
     stale, current = (str(next(last.parent.glob(f"round-{number}/*-train/model"))) for number in (1, 2))

@@ -142,13 +142,13 @@ def render(folder: Path, *arguments: str, config: Path = ROOT / NODE) -> str:
 @pytest.mark.long
 def test_a_search_on_dedicated_nodes_is_planned_without_a_warning(tmp_path: Path) -> None:
     render(tmp_path, *DEDICATED)
-    for settings, executor in (
-        ([], "Ray Data and Ray Train"),
-        (["--set=compute.evaluate_on_trainers=false"], "Ray Data and Ray Train"),
-        (["--set=compute.resident_workers=true"], "resident Ray actors"),
+    for settings in (
+        [],
+        ["--set=compute.evaluate_on_trainers=false"],
+        ["--set=compute.resident_workers=true"],
     ):
         output = dry_run(NODE, f"--set=@{tmp_path}/compute.yaml", *settings)
-        assert f"Executor: {executor}." in output and "Set " not in output
+        assert "Executor: Ray Data and Ray Train." in output and "Set " not in output
 
 
 @pytest.mark.long

@@ -1,27 +1,28 @@
-"""Rounds with new prompts, and with workers that stay up, on the local runner."""
+"""Rounds with new prompts, and with models that stay loaded, on the local runner; and the choice of that runner."""
 
 from __future__ import annotations
 
+import asyncio
 import shutil
+import time
 from pathlib import Path
 from types import SimpleNamespace
-from unittest import mock
 
 import numpy as np
 import pytest
 
 from rayflow import job
-from rayflow.config import ComputeOptions, RunConfig
+from rayflow.config import RunConfig
+from rayflow.core.events import listening
 from rayflow.engines.fake import FakeEngine
-from rayflow.errors import ConfigError
+from rayflow.errors import ConfigError, EngineDeadError, StageError
 from rayflow.pipeline import residency
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.residency import why_not_resident
-from rayflow.pipeline.rounds.configs import checked_rounds
+from rayflow.pipeline.run_dir import stored_config
 from rayflow.pipeline.runners import resident
+from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.pipeline.stages.score import ScoreStage
-from rayflow.training.options import TrainOptions
 from tests.pipeline.test_rounds import settings  # noqa: F401
 
 EVENTS: list[str] = []
@@ -118,16 +119,56 @@ def test_on_a_gpu_the_engine_sleeps_while_others_work(reloading, monkeypatch):
     assert EVENTS == ["start", "sleep", "load", "sleep", "close"]
 
 
-def test_what_cannot_stay_up_is_said(reloading, monkeypatch):
-    def reason(**compute):
-        config = RunConfig.model_validate(reloading | {"compute": compute})
-        steps = [step for each in checked_rounds(config) for step in build_run_plan(each).steps]
-        return why_not_resident(config, steps)
+def test_models_that_do_not_fit_together_take_turns(reloading, monkeypatch):
+    monkeypatch.setattr(residency, "_main_memory", lambda stage: 2.0**50)
+    events = []
+    with listening(events.append):
+        run(reloading)
+    assert EVENTS == ["start", "close"] * 2
+    assert sum("of main memory, and this machine has" in getattr(each, "text", "") for each in events) == 1
 
-    assert reason() == ""
-    assert reason(sample={"num_workers": {"max": 2}}) == "the pool of 'sample' autoscales"
-    monkeypatch.setattr("psutil.virtual_memory", lambda: SimpleNamespace(total=2**20))
-    assert "of main memory, and this machine has" in reason()
+
+def test_a_dead_engine_is_replaced_up_to_max_restarts_times(reloading, monkeypatch):
+    expected, deaths, run_shard = weights(run(reloading)[-1]), [], ShardWorker.run
+
+    async def dies(self, index):
+        if self.stage.name == "sample" and index == 1 and deaths:
+            raise EngineDeadError(deaths.pop())
+        return await run_shard(self, index)
+
+    monkeypatch.setattr(ShardWorker, "run", dies)
+    compute = reloading["compute"] | {"max_restarts": 2}
+    deaths += ["gone"] * 2
+    EVENTS.clear()
+    assert weights(run(reloading, name="twice", compute=compute)[-1]) == expected
+    assert EVENTS == ["start", "close", "start", "close", "start", "load", "close"]
+    deaths += ["gone"] * 3
+    with pytest.raises(EngineDeadError):
+        run(reloading, name="thrice", compute=compute)
+
+
+def test_a_reward_that_hangs_stops_the_run(reloading, monkeypatch):
+    monkeypatch.setattr(ScoreStage, "_one", lambda self, row: time.sleep(60))
+    with pytest.raises(StageError, match="nothing was finished for 0.02 minutes"):
+        run(reloading, compute=reloading["compute"] | {"stall_minutes": 0.02})
+    assert list(Path(reloading["runs_dir"]).glob("*/round-1/logs/stall-*.txt"))
+
+
+def test_a_stage_that_waits_for_an_endpoint_overlaps_the_sampling(reloading, monkeypatch):
+    order, run_shard = [], ShardWorker.run
+
+    async def noted(self, index):
+        await asyncio.sleep(0.01)
+        order.append(self.stage.name)
+        return await run_shard(self, index)
+
+    expected = weights(run(reloading)[-1])
+    monkeypatch.setattr(ShardWorker, "run", noted)
+    monkeypatch.setattr(ScoreStage, "only_waits", True)
+    compute = reloading["compute"] | {"sample": {"in_flight": 1}}
+    assert weights(run(reloading, name="overlapped", compute=compute)[-1]) == expected
+    first_round = order[: order.index("select")]
+    assert "sample" in first_round[first_round.index("score") :]
 
 
 def tied_copy(model, directory):
@@ -198,27 +239,30 @@ def test_a_running_vllm_samples_from_the_last_rounds_weights(
         assert logprob_error(plan, "eval-sample-policy", models[number]) > 0.02
 
 
+@pytest.fixture
+def laptop(reloading, monkeypatch):
+    """Makes the configuration and the steps of a job on a machine without GPUs."""
+    monkeypatch.setattr(residency, "sys", SimpleNamespace(modules={}))  # other tests may have started Ray
+    monkeypatch.setattr(residency, "find_driver", lambda: None)
+    monkeypatch.delenv("RAY_ADDRESS", raising=False)
+
+    def planned(**changes):
+        config = RunConfig.model_validate(reloading | {"compute": {}} | changes)
+        return config, build_run_plan(config).steps
+
+    return planned
+
+
 @pytest.mark.parametrize(
-    ("compute", "engine", "free_gib", "expected"),
-    [
-        ({}, "vllm", 16, True),
-        ({}, "vllm", 4, False),
-        ({}, "transformers", 16, False),
-        ({"address": "head:6379"}, "vllm", 16, False),
-        ({"train": {"num_gpus": 1}}, "vllm", 16, False),
-        ({"sample": {"num_workers": {"min": 1, "max": 2}}}, "vllm", 16, False),
-        ({"runner": "local"}, "vllm", 16, False),
-    ],
+    ("engine", "free_gib", "is_local", "keeps"),
+    [("vllm", 16, True, True), ("vllm", 4, True, False), ("transformers", 16, False, False)],
 )
-def test_a_single_round_is_resident_only_on_a_laptop(
-    reloading, monkeypatch, compute, engine, free_gib, expected
+def test_a_single_round_with_vllm_runs_in_one_process(
+    laptop, reloading, monkeypatch, engine, free_gib, is_local, keeps
 ):
     monkeypatch.setattr(residency, "allocatable_bytes", lambda: free_gib * 2**30)
-    monkeypatch.setattr(residency, "sys", SimpleNamespace(modules={}))  # other tests may have started Ray
-    monkeypatch.delenv("RAY_ADDRESS", raising=False)
-    changes = {"rounds": {}, "compute": compute, "sample": reloading["sample"] | {"engine": {"kind": engine}}}
-    config = RunConfig.model_validate(reloading | changes)
-    assert residency.is_laptop_run(config, build_run_plan(config).steps) is expected
+    planned = laptop(rounds={}, sample=reloading["sample"] | {"engine": {"kind": engine}})
+    assert (residency.runs_in_one_process(*planned), residency.keeps_models(*planned)) == (is_local, keeps)
 
 
 ONE_GPU = {
@@ -229,37 +273,53 @@ ONE_GPU = {
 
 
 @pytest.mark.parametrize(
-    ("compute", "expected"),
+    ("compute", "has_gpu", "expected"),
     [
-        ({}, True),
-        (ONE_GPU, True),
-        (ONE_GPU | {"train": {"num_workers": 2, "num_gpus": 1}}, False),
-        (ONE_GPU | {"score": {"num_gpus": 1}}, False),
-        (ONE_GPU | {"score": {"num_gpus": 1}, "runner": "local"}, True),
-        ({"address": "auto"}, False),
-        ({"nodes": [{"name": "node", "num_cpus": 8}]}, False),
-        ({"address": "auto", "resident_workers": True}, True),
+        ({}, False, True),
+        ({"runner": None}, False, True),
+        ({"runner": "ray"}, False, False),
+        ({"resident_workers": False}, False, False),
+        ({"sample": {"num_workers": 2}}, False, False),
+        ({"score": {"num_workers": {"min": 1, "max": 2}}}, False, False),
+        ({"train": {"num_workers": 3}}, False, False),
+        ({"sample": {"resources": {"sampler": 1}}}, False, False),
+        ({"address": "auto"}, False, False),
+        ({"nodes": [{"name": "node", "num_cpus": 8}]}, False, False),
+        ({"address": "auto", "resident_workers": True}, False, False),
+        ({}, True, False),
+        (ONE_GPU, False, False),
+        (ONE_GPU, True, True),
+        (ONE_GPU | {"reference": {"num_gpus": 0}}, True, False),
+        (ONE_GPU | {"train": {"num_workers": 2, "num_gpus": 1}}, True, False),
+        (ONE_GPU | {"score": {"num_gpus": 1}}, True, False),
+        (ONE_GPU | {"score": {"num_gpus": 1}, "runner": "local"}, True, True),
     ],
 )
 @pytest.mark.parametrize(
     "repeats", [{"rounds": {"num": 2}}, {"rounds": {}, "train": {"learning_rate": "auto"}}]
 )
-def test_rounds_and_searches_are_resident_only_on_a_small_machine(
-    reloading, monkeypatch, repeats, compute, expected
+def test_rounds_and_searches_run_in_one_process_where_it_ignores_no_setting(
+    laptop, monkeypatch, repeats, compute, has_gpu, expected
 ):
-    monkeypatch.setattr(residency, "sys", SimpleNamespace(modules={}))
-    monkeypatch.delenv("RAY_ADDRESS", raising=False)
-    config = RunConfig.model_validate(reloading | repeats | {"compute": compute})
-    assert residency.wants_residents(config, build_run_plan(config).steps) is expected
+    monkeypatch.setattr(residency, "find_driver", lambda: has_gpu)
+    monkeypatch.setattr(residency, "num_gpus", lambda: 1)
+    assert residency.runs_in_one_process(*laptop(**repeats, compute=compute)) is expected
 
 
-def test_a_training_that_borrows_gpus_for_its_evaluations_is_left_to_ray_train(tmp_path, monkeypatch):
-    from rayflow.pipeline.runners.ray import runner, train
-    from rayflow.training.job import TrainJob
+def test_what_needs_deepspeed_stays_on_ray(laptop):
+    assert not residency.runs_in_one_process(*laptop(train={"zero_stage": 3}))
+    config, steps = laptop()
+    assert residency.runs_in_one_process(config, steps)
+    (config.root / "round-2/07-train/checkpoints/checkpoint_step-00000050-0a").mkdir(parents=True)
+    assert not residency.runs_in_one_process(config, steps)
 
-    monkeypatch.setattr(runner, "listening", mock.MagicMock())
-    monkeypatch.setattr(train, "train_with_ray", ray_train := mock.Mock())
-    compute, pool = ComputeOptions(train={"num_workers": 2, "num_gpus": 1}, stall_minutes=0), mock.Mock()
-    judged = TrainJob(TrainOptions(), "model", tmp_path / "groups", tmp_path, 0, judge=print)
-    runner.RayRunner(compute, tmp_path, pool).train(judged, compute.train, 0, print)
-    assert ray_train.called and pool.release.called and not pool.train.called
+
+def test_a_job_without_a_runner_names_its_executor_and_resumes_on_it(laptop):
+    config, steps = laptop()
+    job.run(config)
+    assert "Executor: one local process." in (config.root / "round-2/report.html").read_text()
+    assert EVENTS == ["start", "load", "close"]
+    assert residency.runs_in_one_process(stored_config(config.root, RunConfig), steps)
+    assert not residency.runs_in_one_process(
+        stored_config(config.root, RunConfig, ["compute.runner=ray"]), steps
+    )

@@ -241,24 +241,25 @@ def test_nights_begin_at_the_last_winner_and_keep_the_limit_on_drift_from_model_
 
 @pytest.mark.slow
 @pytest.mark.trainer
-def test_two_resident_trainers_search_and_stay_close_as_one_process_does(
+def test_two_trainers_on_ray_search_and_stay_close_as_one_process_does(
     tmp_path, tiny_model, ray_home
 ) -> None:
     choose = {"limits": NO_LIMITS, "scales": [0.5], "num_samples": 16}
     settings = settings_of(tmp_path, tiny_model, learning_rate=[1e-5, 3e-3], choose=choose, stay_close=1)
     _, alone = run(settings)
-    compute = {"shard_size": 32, "train": {"num_workers": 2, "num_cpus": 0.5}, "sample": {"num_cpus": 0.5}}
+    pools = {"train": {"num_workers": 2, "num_cpus": 0.25}, "sample": {"num_cpus": 0.5}}
+    compute = {"runner": "ray", "shard_size": 32, **pools}
     (tmp_path / "ray.json").write_text(json.dumps(settings | {"name": "ray", "compute": compute}))
     environment = os.environ | {"HOME": str(ray_home), "PYTHONPATH": str(Path(__file__).parents[2])}
     command = [sys.executable, "-m", "rayflow", "run", tmp_path / "ray.json"]
     done = subprocess.run(command, env=environment, capture_output=True, text=True)
-    assert done.returncode == 0 and "restart at every step" not in done.stdout, done.stdout + done.stderr
+    assert done.returncode == 0, done.stdout + done.stderr
     found = json.loads((tmp_path / "runs/ray/summary.json").read_text())
     assert found["choice"]["learning_rate"] == alone["choice"]["learning_rate"] == 3e-3
     # Each worker adds an ordinary prompt of its own, so the two are alike and not equal.
     drifts = [each["choice"]["candidates"][2]["drift"] for each in (found, alone)]
     assert drifts[0] == pytest.approx(drifts[1], rel=0.3)
-    assert len(list(tmp_path.glob("runs/ray/logs/resident-*.log"))) == 2
+    assert list(tmp_path.glob("runs/ray/logs/pool-*.log"))
 
 
 def test_staying_close_cuts_the_drift_on_prompts_that_it_does_not_train_on(tmp_path, tiny_model) -> None:

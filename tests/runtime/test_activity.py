@@ -86,7 +86,7 @@ def test_an_interrupt_leaves_no_shard_open_to_take_later_tokens(bundles) -> None
     stage = SimpleNamespace(pool=SimpleNamespace(in_flight=2), bundle_rows=512)
     worker = SimpleNamespace(run=run, stage=stage, owner=lambda index: (worker, index))
     with pytest.raises(KeyboardInterrupt):
-        asyncio.run(run_concurrently(worker, bundles, lambda: None))
+        asyncio.run(run_concurrently([worker], bundles, lambda: None))
     with counted_shard(f"after {bundles}", 1):
         count_tokens(3)
     assert COUNTERS.snapshot()[f"after {bundles}"].tokens == 3

@@ -56,7 +56,7 @@ class Runner(Protocol):
         """Call `work` on a trainer's node, which has the disk and the cores for whole models. It logs its progress."""
 
     def release(self) -> None:
-        """End resident workers, so that the next step imports the user's code again."""
+        """End the engine and the reward that stay loaded, so that the next step imports the user's code again."""
 
     def stop(self) -> None:
         """Free the machines; safe to call twice."""

@@ -1,4 +1,4 @@
-"""What has run a job's stages on Ray, for its report. A run that was resumed or lost a worker may have used several."""
+"""What has run a job's stages, for its report. A run that was resumed may have used both executors."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from rayflow.storage.files import read_json, write_json
 from rayflow.storage.paths import Place
 
 RAY_DATA, RAY_TRAIN = "Ray Data", "Ray Train"
-RESIDENT, LOCAL = "resident Ray actors", "one local process"
+LOCAL = "one local process"
 _FILE, _WAITING = "executors.json", "waiting-gpus.json"
 
 

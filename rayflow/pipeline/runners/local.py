@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from typing import TYPE_CHECKING
 
 from rayflow.config import ComputeOptions, PoolOptions
+from rayflow.core.events import warn
+from rayflow.errors import EngineDeadError
 from rayflow.pipeline.runners.base import Log, Metrics, OnStep, Result
 from rayflow.pipeline.runners.bundles import bundles, gather_and_unwind, run_bundle
+from rayflow.pipeline.runners.executors import LOCAL, record_executor
 from rayflow.pipeline.runners.resident import Residents
+from rayflow.pipeline.runners.stalls import stream_watch
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
+from rayflow.runtime.processes import environment, loopback_variables
 from rayflow.runtime.stderr import libraries_to
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.log_file import LogFile
@@ -21,10 +27,11 @@ if TYPE_CHECKING:
 
 
 class LocalRunner:
-    """One process, one stage after another, so that one model is in memory at a time.
+    """One process, one stage after another, so that one model works at a time.
 
     With `residents`, the engine and the reward stay loaded for later steps, also after `stop`.
-    With `logs`, the libraries' progress bars and warnings go to `driver.log` in that directory.
+    With `logs`, the libraries' progress bars and warnings go to `driver.log` in that directory, and a stalled
+    stream is stopped.
     """
 
     def __init__(
@@ -35,7 +42,10 @@ class LocalRunner:
 
     def start(self, stages: Sequence[ShardStage]) -> None:
         """Refuse GPUs that are not there."""
+        self._quiet.enter_context(environment(loopback_variables()))
         if self._logs is not None:
+            if self._compute.runner != "local":  # the configuration does not say so
+                record_executor(self._logs, LOCAL)
             self._quiet.enter_context(
                 libraries_to(self._quiet.enter_context(LogFile(self._logs / "driver.log")))
             )
@@ -47,15 +57,35 @@ class LocalRunner:
     def run_shards(
         self, workers: Sequence[ShardWorker], shards: Sequence[int], check: Callable[[], None]
     ) -> None:
-        """Stage by stage; within a stage, `in_flight` shards at once."""
-        for worker in workers:
-            done = {id(each): each.target.shards.committed() for each in worker.all}
-            owners = ((index, *worker.owner(index)) for index in shards)
-            left = [index for index, owner, own in owners if owner and own not in done[id(owner)]]
-            pending = bundles(worker, left)
-            if pending:
-                with self._residents.stage(worker):
-                    self._residents.run(worker.stage, run_concurrently(worker, pending, check))
+        """Stage by stage, except that a stage that only waits for an endpoint runs concurrently with its neighbor."""
+        minutes, logs = self._compute.stall_minutes, self._logs
+        with nullcontext() if logs is None else stream_watch(workers, minutes, logs):
+            for group in _concurrent_groups(workers):
+                self._run_with_restarts(group, shards, check)
+
+    def _run_with_restarts(
+        self, workers: Sequence[ShardWorker], shards: Sequence[int], check: Callable[[], None]
+    ) -> None:
+        """An engine has a process of its own, so it can die and be replaced."""
+        for _ in range(self._compute.max_restarts):
+            try:
+                return self._run(workers, shards, check)
+            except EngineDeadError as error:
+                warn(f"{error} The step resumes with a new engine.")
+        return self._run(workers, shards, check)
+
+    def _run(self, workers: Sequence[ShardWorker], shards: Sequence[int], check: Callable[[], None]) -> None:
+        left = [_uncommitted(worker, shards) for worker in workers]
+        workers = [worker for worker, own in zip(workers, left, strict=True) if own]
+        if not workers:
+            return
+        pending = bundles(workers[0], sorted(set[int]().union(*left)))
+        with ExitStack() as loaded:
+            for worker in workers:
+                loaded.enter_context(self._residents.stage(worker))
+            # A model answers on its own event loop only.
+            busy = next((each for each in workers if not each.stage.only_waits), workers[0])
+            self._residents.run(busy.stage, run_concurrently(workers, pending, check))
 
     def train(self, job: TrainJob, pool: PoolOptions, max_restarts: int, on_step: OnStep) -> list[Metrics]:
         """A plain training loop in this process; an error ends it, running again resumes it."""
@@ -74,7 +104,7 @@ class LocalRunner:
         self._residents.close()
 
     def stop(self) -> None:
-        """Give standard error back."""
+        """Restore standard error and the environment."""
         self._quiet.close()
 
 
@@ -90,12 +120,42 @@ def _train(job: TrainJob, on_step: OnStep) -> None:
     train(job, backend, store, on_step)
 
 
-async def run_concurrently(worker: ShardWorker, pending: Sequence[range], check: Callable[[], None]) -> None:
-    """Each bundle through the worker or its guest, at most `in_flight` at a time."""
-    waiting = iter(pending)
+def _concurrent_groups(workers: Sequence[ShardWorker]) -> list[list[ShardWorker]]:
+    """Split a stream into consecutive stages, of which at most one computes in this process."""
+    groups: list[list[ShardWorker]] = []
+    for worker in workers:
+        if groups and (worker.stage.only_waits or all(each.stage.only_waits for each in groups[-1])):
+            groups[-1].append(worker)
+        else:
+            groups.append([worker])
+    return groups
 
-    async def take() -> None:
-        for bundle in waiting:  # one iterator for all: a bundle is taken once
-            await run_bundle(worker, bundle, lambda *_: check())
 
-    await gather_and_unwind(take() for _ in range(min(worker.stage.pool.in_flight, len(pending))))
+def _uncommitted(worker: ShardWorker, shards: Sequence[int]) -> set[int]:
+    done = {id(each): each.target.shards.committed() for each in worker.all}
+    owners = ((index, *worker.owner(index)) for index in shards)
+    return {index for index, owner, own in owners if owner and own not in done[id(owner)]}
+
+
+async def run_concurrently(
+    workers: Sequence[ShardWorker], pending: Sequence[range], check: Callable[[], None]
+) -> None:
+    """Pass each bundle through one stage after another, with at most `in_flight` bundles in each stage."""
+    queues = [asyncio.Queue[range]() for _ in range(len(workers) + 1)]
+    for bundle in pending:
+        queues[0].put_nowait(bundle)
+    turns = [
+        iter(pending) for _ in workers
+    ]  # shared by a stage's tasks, which together take every bundle once
+
+    async def take(place: int) -> None:
+        for _ in turns[place]:
+            bundle = await queues[place].get()
+            await run_bundle(workers[place], bundle, lambda *_: check())
+            queues[place + 1].put_nowait(bundle)
+
+    await gather_and_unwind(
+        take(place)
+        for place, worker in enumerate(workers)
+        for _ in range(min(worker.stage.pool.in_flight, len(pending)))
+    )

@@ -1,6 +1,6 @@
 """A process that runs several stages: what it keeps loaded between them, and the release of all else.
 
-A resident one keeps one engine and one reward, and so does an actor of the persistent pools.
+The local runner can keep one engine and one reward. An actor of Ray Data's persistent pools keeps its pool's.
 """
 
 from __future__ import annotations
@@ -9,13 +9,12 @@ import asyncio
 import gc
 import sys
 import traceback
-from collections.abc import Coroutine, Iterator, Sequence
+from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from rayflow.config import PoolOptions
 from rayflow.endpoints.options import endpoints_in
-from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage
+from rayflow.pipeline.stages.base import ShardStage, ShardWorker
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
 from rayflow.runtime.hardware import free_gpu_memory, num_gpus
@@ -32,15 +31,6 @@ def role_of(stage: ShardStage) -> str:
     if isinstance(stage, SampleStage) and not stage.only_waits:
         return "engine"
     return "reward" if type(stage) is ScoreStage and not any(endpoints_in(stage.reward_options)) else ""
-
-
-def persistent_pools(steps: Sequence[Sequence[Stage]]) -> list[PoolOptions]:
-    """The engine pool of the first step that samples, and the reward pool that follows it there."""
-    for first, *others in filter(None, steps):
-        if isinstance(first, ShardStage) and role_of(first) == "engine":
-            stages = [first, *(each for each in others[:1] if isinstance(each, ScoreStage))]
-            return [each.pool for each in stages if each.pool is not None]
-    return []
 
 
 class Residents:

@@ -13,18 +13,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import numpy as np
-
 from rayflow.errors import (
     ArtifactError,
 )
+from rayflow.migrate.checkpoints import unlisted_checkpoints
 from rayflow.pipeline.runners.ray.nodes import (
     ask_for_places,
     give_back,
     num_ready,
 )
 from rayflow.storage.files import read_json, sync, write_json
-from rayflow.storage.paths import Place
 from rayflow.training.checkpoints import (
     CheckpointStore,
     committed_folder,
@@ -36,15 +34,12 @@ from rayflow.training.checkpoints import (
 if TYPE_CHECKING:
     from ray.util.placement_group import PlacementGroup
 
-    from rayflow.training.backends.base import Backend
-
 
 POLL_S = 0.5
 
 
 PREFIX = "checkpoint_"
 """Ray Train's own; what the local runner writes begins otherwise, and neither goes on from the other's."""
-_RESIDENT, _COMPLETE = f"{PREFIX}resident_step-", "complete.json"
 _LIST, _EARLIER_LIST = "checkpoint_manager_snapshot.json", "earlier-checkpoints.json"
 """Ray Train's list of its checkpoints, and a copy of ours as it was before the newest one."""
 
@@ -133,6 +128,9 @@ class RayStore:
         import ray.train
 
         saved = [each.checkpoint for each in ray.train.get_all_reported_checkpoints()]
+        saved = saved or [
+            ray.train.Checkpoint.from_directory(each) for each in unlisted_checkpoints(self.folder)
+        ]
         if ray.train.get_context().get_world_rank() == 0:
             self._clear_strays({Path(checkpoint.path).name for checkpoint in saved})
         for checkpoint in reversed(saved):
@@ -144,7 +142,7 @@ class RayStore:
 
     def steps(self) -> list[int]:
         """See `training.checkpoints.CheckpointStore.steps`."""
-        return sorted(int(folder.name.split("-")[1]) for folder in self.folder.glob(f"{PREFIX}step-*"))
+        return sorted(int(folder.name.split("-")[1]) for folder in self.folder.glob(f"{PREFIX}*step-*"))
 
     def _keep_list(self) -> None:
         if (listed := _listed(self.folder / _LIST)) is not None:
@@ -171,75 +169,6 @@ class RayStore:
         for folder in self.folder.glob(f"{PREFIX}*"):
             if folder.is_dir() and folder.name not in kept:
                 shutil.rmtree(folder, ignore_errors=True)
-
-
-class ResidentStore:
-    """A `CheckpointStore` in a shared directory, for workers that Ray Train has not started.
-
-    Ray Train's list does not know these checkpoints: one counts once rank 0 has marked it as complete. Workers of Ray
-    Train that resume such a training use this store too.
-
-    Args:
-        directory: of all checkpoints.
-        keep: how many of the newest stay.
-        backend: through which the workers agree and wait for each other.
-    """
-
-    def __init__(self, directory: Path, keep: int, backend: Backend) -> None:
-        self._directory, self._keep, self._backend = directory, keep, backend
-
-    def save(self, step: int, write: Callable[[Path], None]) -> None:
-        """See `CheckpointStore.save`."""
-        rank = self._backend.rank
-        # A name for this try alone: a worker of an earlier one may still be writing.
-        token = self._total(secrets.randbits(32) if rank == 0 else 0)
-        checkpoint = self._directory / f"{_RESIDENT}{step:08d}-{token:08x}"
-        with self._backend.long_wait():
-            _write_part(checkpoint, rank, write)
-        if rank == 0:
-            write_json(checkpoint / _COMPLETE, {"step": step})
-            # Later ones were skipped as corrupt; those without a mark are of tries that were killed.
-            earlier = [each for each in resident_checkpoints(self._directory) if _step_of(each) < step]
-            for other in set(self._directory.glob(f"{_RESIDENT}*")) - {
-                *[*earlier, checkpoint][-self._keep :]
-            }:
-                (other / _COMPLETE).unlink(missing_ok=True)
-                shutil.rmtree(other, ignore_errors=True)
-
-    @contextlib.contextmanager
-    def newest(self) -> Iterator[Path | None]:
-        """See `CheckpointStore.newest`; each worker verifies a part of the files."""
-        backend = self._backend
-        for checkpoint in reversed(resident_checkpoints(self._directory)):
-            with backend.long_wait():
-                wrong = wrong_files(checkpoint, backend.rank, backend.world_size)
-            if wrong:
-                warn_of_damage(str(checkpoint), wrong)
-            if not self._total(len(wrong)):
-                yield checkpoint
-                return
-        yield None
-
-    def steps(self) -> list[int]:
-        """See `CheckpointStore.steps`."""
-        return [_step_of(checkpoint) for checkpoint in resident_checkpoints(self._directory)]
-
-    def _total(self, own: int) -> int:
-        return int(self._backend.add_up(np.array([float(own)]))[0])
-
-
-def resident_checkpoints(directory: Path) -> list[Path]:
-    """The complete checkpoints of a `ResidentStore`, oldest first."""
-    return sorted(mark.parent for mark in directory.glob(f"{_RESIDENT}*/{_COMPLETE}"))
-
-
-def is_begun_by_ray_train(directory: Place) -> bool:
-    """Whether a training has checkpoints of `RayStore`, which only workers of Ray Train can resume."""
-    return isinstance(directory, Path) and any(directory.glob(f"{PREFIX}step-*"))
-
-
-def _step_of(checkpoint: Path) -> int:
-    return int(checkpoint.name.split("-")[1])
 
 
 def _write_part(checkpoint: Path, rank: int, write: Callable[[Path], None]) -> None:

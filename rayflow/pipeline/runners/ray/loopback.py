@@ -4,29 +4,21 @@ from __future__ import annotations
 
 import os
 import socket
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from ray._private import ray_constants
 
-from rayflow.runtime.processes import environment
+from rayflow.runtime.processes import environment, loopback_variables
 
-_INTERFACE = "lo" if sys.platform == "linux" else "lo0"
 _CLUSTER = "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER"
 """Despite its name, it applies on Linux too: 0 makes the loopback address the node's."""
-_VARIABLES = {
-    _CLUSTER: "0",
-    "VLLM_HOST_IP": "127.0.0.1",
-    "GLOO_SOCKET_IFNAME": _INTERFACE,
-    "NCCL_SOCKET_IFNAME": _INTERFACE,
-}
 
 
 @contextmanager
 def on_loopback() -> Iterator[None]:
     """Around `ray.init`, whose processes inherit the variables. The user's own values win."""
-    variables = {name: os.environ.get(name, value) for name, value in _VARIABLES.items()}
+    variables = loopback_variables() | {_CLUSTER: os.environ.get(_CLUSTER, "0")}
     before = ray_constants.ENABLE_RAY_CLUSTER  # read when Ray was imported
     ray_constants.ENABLE_RAY_CLUSTER = before and _CLUSTER in os.environ
     try:

@@ -1,4 +1,4 @@
-"""The engine pool and the reward pool of a job of rounds, as one Ray Data pipeline that lasts across steps.
+"""The engine pool and the reward pool of a job, as one Ray Data pipeline that lasts across steps.
 
 Ray Data ends an actor pool with its dataset. This dataset does not end: its source yields the shards of one step after
 another. An actor that gets the first shard of a new step loads that step's weights into its running engine.
@@ -30,9 +30,9 @@ from rayflow.pipeline.runners.bundles import bundles
 from rayflow.pipeline.runners.ray import stream
 from rayflow.pipeline.runners.ray.autoscaling import without_resource_requests
 from rayflow.pipeline.runners.ray.heartbeat import count_failed_start, forget_failed_starts, interval_for
-from rayflow.pipeline.runners.ray.resident_worker import ResidentWorker
+from rayflow.pipeline.runners.ray.pool_worker import PoolWorker
 from rayflow.pipeline.runners.ray.restarts import Restarts, without_lost_machines
-from rayflow.pipeline.runners.resident import persistent_pools, role_of
+from rayflow.pipeline.runners.resident import role_of
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage
 from rayflow.pipeline.stages.drift import TopLogprobsStage
 from rayflow.pipeline.stages.score import ScoreStage
@@ -85,7 +85,7 @@ class PersistentActor:
 
     def __init__(self, place: int, pool: PoolOptions, feed: Any, name: str, logs: Place, folder: str) -> None:
         self._place, self._pool, self._feed = place, pool, feed
-        self._worker = ResidentWorker(logs, folder, pool.num_gpus, "pool")
+        self._worker = PoolWorker(logs, folder, pool.num_gpus)
         Restarts(logs, sys.maxsize).count(name)  # records its node
         self._number = 0
         self._has_stage: asyncio.Task[bool] | None = None
@@ -111,7 +111,7 @@ class PersistentActor:
             self._has_stage = asyncio.create_task(self._begin())
         if await self._has_stage:
             try:
-                await self._worker.run(0, range(batch["shard"][0], batch["stop"][0]))
+                await self._worker.run(range(batch["shard"][0], batch["stop"][0]))
             except EngineDeadError as error:
                 self._restart(error)
         return batch
@@ -147,7 +147,7 @@ class PersistentActor:
         worker, options, pool = step.workers[self._place], step.options, self._pool
         await self._worker.end()
         alone = stream.is_one_cpu_worker([pool]) and len(step.workers) == 1
-        await self._worker.begin([worker], options.logs, alone, step.channel, interval_for(pool.most_workers))
+        await self._worker.begin(worker, options.logs, alone, step.channel, interval_for(pool.most_workers))
 
     def _restart(self, error: Exception) -> None:
         """Ray starts the actor again, with a new engine."""
@@ -173,7 +173,7 @@ class PersistentPools:
     """
 
     def __init__(self, steps: Sequence[Sequence[Stage]], logs: Place, has_memory: bool) -> None:
-        self._pools, self._logs, self.has_memory = persistent_pools(steps), logs, has_memory
+        self._pools, self._logs, self.has_memory = _first_pools(steps), logs, has_memory
         self._results: Any = None
         self._feed: Any = None
         self._name, self._number = "", 0
@@ -329,6 +329,15 @@ class PersistentPools:
             if self.owns_ray:
                 self.owns_ray = False
                 ray.shutdown()
+
+
+def _first_pools(steps: Sequence[Sequence[Stage]]) -> list[PoolOptions]:
+    """The engine pool of the first step that samples, and the reward pool that follows it there."""
+    for first, *others in filter(None, steps):
+        if isinstance(first, ShardStage) and role_of(first) == "engine":
+            stages = [first, *(each for each in others[:1] if isinstance(each, ScoreStage))]
+            return [each.pool for each in stages if each.pool is not None]
+    return []
 
 
 def _fits(wanted: Sequence[dict[str, float]]) -> bool:

@@ -19,8 +19,8 @@ from dataclasses import dataclass
 import ray
 
 from rayflow.errors import STORAGE_ERRORS, StageError
-from rayflow.pipeline.runners.ray.monitor import signs_of_life
 from rayflow.pipeline.runners.ray.nodes import machines
+from rayflow.pipeline.runners.stalls import signs_of_life
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.runtime.signals import interrupt_main_thread, interrupted_by_ourselves
 from rayflow.storage.paths import Place

@@ -9,7 +9,6 @@ import re
 import socket
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from rayflow.pipeline.runners.ray.environment import warn
@@ -27,21 +26,17 @@ from rayflow.pipeline.runners.base import Log, Metrics, OnStep, Result
 from rayflow.pipeline.runners.executors import (
     RAY_DATA,
     RAY_TRAIN,
-    RESIDENT,
     record_executor,
     record_waiting_gpus,
 )
 from rayflow.pipeline.runners.ray.auth import keep_token_private, make_private_token, open_to_others
-from rayflow.pipeline.runners.ray.checkpoints import is_begun_by_ray_train
 from rayflow.pipeline.runners.ray.cloud_metadata import without_metadata_queries
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, listening
 from rayflow.pipeline.runners.ray.loopback import on_loopback
 from rayflow.pipeline.runners.ray.lost_nodes import reporting_lost_nodes
-from rayflow.pipeline.runners.ray.monitor import (
-    record_step,
-    stall_watch,
-)
+from rayflow.pipeline.runners.ray.monitor import append_ray_state, record_step
 from rayflow.pipeline.runners.ray.stream import StreamOptions, run_stream, run_whole
+from rayflow.pipeline.runners.stalls import stall_watch
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker
 from rayflow.runtime.hardware import malloc_tunables
 from rayflow.runtime.processes import environment
@@ -51,12 +46,10 @@ from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.log_file import LogFile
 from rayflow.storage.notices import relayed_notices
 from rayflow.storage.paths import Place, local
-from rayflow.training.metrics import read_metrics
 from rayflow.training.time_left import Estimate
 
 if TYPE_CHECKING:
     from rayflow.pipeline.runners.ray.persistent_pools import PersistentPools
-    from rayflow.pipeline.runners.ray.resident_pool import ResidentPool
     from rayflow.training.job import TrainJob
 
 
@@ -77,18 +70,12 @@ class RayRunner:
     Args:
         compute: address and pools.
         logs: folder of the run for everything that workers print.
-        residents: workers that stay up after `stop`, as Ray then does; None starts new workers for every step.
-        pools: in their place, Ray Data's engine and reward pools that stay up.
+        pools: Ray Data's engine and reward pools that stay up after `stop`, as Ray then does. None starts new
+            workers for every step.
     """
 
-    def __init__(
-        self,
-        compute: ComputeOptions,
-        logs: Place,
-        residents: ResidentPool | None = None,
-        pools: PersistentPools | None = None,
-    ) -> None:
-        self._residents, self._pools = residents, pools
+    def __init__(self, compute: ComputeOptions, logs: Place, pools: PersistentPools | None = None) -> None:
+        self._pools = pools
         self._compute = compute
         self._logs = logs
         self._started = False
@@ -127,8 +114,8 @@ class RayRunner:
                 raise StageError(f"No Ray cluster responds at '{self._address}': {error}") from error
             except (RuntimeError, ray.exceptions.RayError) as error:
                 raise StageError(f"{self._not_joined} {error}") from error
-            if lasting := self._residents or self._pools:
-                lasting.owns_ray = True
+            if self._pools is not None:
+                self._pools.owns_ray = True
             else:
                 self._started = True
             raise_when_terminated()  # Ray has set a handler of its own
@@ -181,11 +168,8 @@ class RayRunner:
     def run_shards(
         self, workers: Sequence[ShardWorker], shards: Sequence[int], check: Callable[[], None]
     ) -> None:
-        """On the resident workers, or as one Ray Data pipeline for all stages of the stream."""
+        """As one Ray Data pipeline. The stream's first stages run on the pools that stay up, if there are any."""
         options = StreamOptions(self._logs, self._compute.max_restarts, self._compute.stall_minutes)
-        if self._residents is not None and self._residents.run_shards(workers, shards, options, check):
-            record_executor(self._logs, RESIDENT)
-            return
         record_executor(self._logs, RAY_DATA)
         warn(crowded(workers, self._have("CPU"), self._num_nodes))
         if self._pools is not None:
@@ -195,8 +179,8 @@ class RayRunner:
         run_stream(workers, shards, options, check)
 
     def train(self, job: TrainJob, pool: PoolOptions, max_restarts: int, on_step: OnStep) -> list[Metrics]:
-        """DeepSpeed over `pool.num_workers` workers: resident ones, or those of Ray Train."""
-        from rayflow.pipeline.runners.ray.train import TrainCompute, tail_metrics, train_with_ray
+        """DeepSpeed over `pool.num_workers` workers of Ray Train."""
+        from rayflow.pipeline.runners.ray.train import TrainCompute, train_with_ray
         from rayflow.training.checkpoints import refuse_others
 
         refuse_others(job.output_dir / "checkpoints", "step-*", "local")
@@ -220,18 +204,10 @@ class RayRunner:
         minutes = self._compute.stall_minutes
         with (
             listening(TRAINING),
-            stall_watch(minutes, lambda: _training_progress(job), lambda: heading, self._logs),
+            stall_watch(
+                minutes, lambda: _training_progress(job), lambda: heading, self._logs, append_ray_state
+            ),
         ):
-            # A resident worker sees only its own GPU, so it cannot borrow the others' to evaluate a checkpoint.
-            borrows_gpus = job.judge is not None and pool.num_gpus * pool.most_workers > 1
-            if self._residents is not None and not (
-                borrows_gpus or is_begun_by_ray_train(job.checkpoints_dir)
-            ):
-                with tail_metrics(job.metrics_path, on_metrics):
-                    if self._residents.train(job, pool):
-                        record_executor(self._logs, RESIDENT)
-                        return read_metrics(job.metrics_path)
-                compute = replace(compute, after_loss=self._residents.has_lost_a_worker)
             if self._pools is not None and self._pools.has_memory:
                 self._pools.make_room([pool])
                 record_waiting_gpus(self._logs, self._pools.num_gpus)
@@ -267,8 +243,8 @@ class RayRunner:
 
     def release(self) -> None:
         """End the workers that stay up between steps."""
-        if lasting := self._residents or self._pools:
-            lasting.release()
+        if self._pools is not None:
+            self._pools.release()
 
     def stop(self) -> None:
         """Shut down a Ray that this runner started."""

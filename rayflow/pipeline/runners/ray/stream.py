@@ -45,14 +45,9 @@ from rayflow.pipeline.runners.ray.heartbeat import (
     interval_for,
     listening,
 )
-from rayflow.pipeline.runners.ray.monitor import (
-    record,
-    signs_of_life,
-    stall_watch,
-    stream_state,
-    watched_queues,
-)
+from rayflow.pipeline.runners.ray.monitor import append_ray_state, record, watched_queues
 from rayflow.pipeline.runners.ray.restarts import MachineLostError, Restarts, without_lost_machines
+from rayflow.pipeline.runners.stalls import stream_watch
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.redaction import redact_streams
 from rayflow.runtime.hardware import compute_on_all_cores, cores_to_share, gpu_to_itself, hide_gpus
@@ -278,9 +273,7 @@ def watched(workers: Sequence[ShardWorker], options: StreamOptions, channel: str
     with (
         listening(channel),
         watched_queues(workers),
-        stall_watch(
-            options.stall_minutes, lambda: signs_of_life(workers), lambda: stream_state(workers), options.logs
-        ),
+        stream_watch(workers, options.stall_minutes, options.logs, append_ray_state),
     ):
         yield
 

@@ -44,8 +44,6 @@ from rayflow.pipeline.runners.ray.checkpoints import (
     GrowingStore,
     MoreRoomError,
     RayStore,
-    ResidentStore,
-    resident_checkpoints,
 )
 from rayflow.pipeline.runners.ray.elastic import workers_to_resume_on
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, heartbeats
@@ -68,7 +66,6 @@ from rayflow.training.metrics import Metrics, MetricsTail, read_metrics
 from rayflow.training.out_of_memory import GpuMemoryError
 
 if TYPE_CHECKING:
-    from rayflow.training.checkpoints import CheckpointStore
     from rayflow.training.job import TrainJob
 
 
@@ -88,7 +85,6 @@ class TrainCompute:
         patience_s: how long a lost machine is waited for before training goes on without it, at least.
         timeout_s: how long a collective waits for a worker that does not come. DeepSpeed's own process groups are
             clones with torch's default.
-        after_loss: a worker was lost before this call, perhaps with its node.
     """
 
     num_workers: int = 1
@@ -97,7 +93,6 @@ class TrainCompute:
     max_failures: int = 3
     patience_s: float = 300.0
     timeout_s: int = _TIMEOUT_S
-    after_loss: bool = False
 
 
 @dataclass(frozen=True)
@@ -139,7 +134,7 @@ def train_with_ray(
     with (
         LogFile(_logs(job) / "driver.log") as log,
         _quiet_driver(log),
-        tail_metrics(job.metrics_path, on_progress),
+        _tail_metrics(job.metrics_path, on_progress),
     ):
         _fit(job, compute, name, str(storage_path))
     return TrainResult(
@@ -154,8 +149,7 @@ def _fit(job: TrainJob, compute: TrainCompute, name: str, storage_path: str) -> 
     import ray.train
 
     failures, num_workers, at_least = 0, compute.num_workers, 1
-    was_smaller = job.memory_limit and job.memory_limit.num_workers < num_workers
-    if was_smaller or compute.after_loss:  # a node may still be missing
+    if job.memory_limit and job.memory_limit.num_workers < num_workers:  # a node may still be missing
         num_workers = _workers_with_room(job, compute, at_least)
     while True:
         there = machines()
@@ -254,11 +248,7 @@ def _worker(config: dict[str, Any]) -> None:
     if backend.world_size == 1 and not ray.get_gpu_ids():
         compute_on_all_cores()
     keep = job.options.keep_checkpoints
-    store: CheckpointStore
-    if isinstance(folder, Bucket):
-        store = BucketStore(folder, keep, backend, PREFIX)
-    else:
-        store = ResidentStore(folder, keep, backend) if resident_checkpoints(folder) else RayStore(folder)
+    store = BucketStore(folder, keep, backend, PREFIX) if isinstance(folder, Bucket) else RayStore(folder)
     with LogFile(_logs(job) / f"worker-{rank}.log") as log, logs_to(log), heartbeats(TRAINING, with_io=True):
         train(job, backend, GrowingStore(store, *config["missing"]))
 
@@ -340,7 +330,7 @@ def _quiet_driver(log: Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def tail_metrics(path: Place, on_progress: Callable[[Metrics], None] | None) -> Iterator[None]:
+def _tail_metrics(path: Place, on_progress: Callable[[Metrics], None] | None) -> Iterator[None]:
     """Report the steps that appear in `path`, each once, also across restarts that repeat some."""
     if on_progress is None:
         yield

@@ -5,44 +5,13 @@ import os
 import subprocess
 import sys
 from collections import Counter
-from types import SimpleNamespace
 
 import pytest
 
 from rayflow.config import PoolOptions
-from rayflow.pipeline.runners.ray import resident_pool
 
 ENGINES, SHARD_SIZE = 16, 8
 POOL = PoolOptions(num_workers=ENGINES, num_cpus=0.1, in_flight=4)
-
-
-@pytest.mark.parametrize("num_prompts", [128, 256, 2000])
-def test_resident_workers_with_a_clock_in_place_of_ray(num_prompts, monkeypatch):
-    now, got = [0.0], Counter()
-
-    def wait(calls, num_returns=1, timeout=None):
-        if timeout is None:
-            now[0] = max(now[0], min(call.end for call in calls))
-        return [call for call in calls if call.end <= now[0]][:num_returns], []
-
-    class Call:
-        def __init__(self, end):
-            self.end = end
-
-    def method(seconds, counted=None):
-        return SimpleNamespace(remote=lambda *_: got.update(counted or ()) or Call(now[0] + seconds))
-
-    monkeypatch.setattr(resident_pool, "ray", SimpleNamespace(wait=wait, get=lambda call: None))
-    stage = SimpleNamespace(pool=POOL, actor=True, name="sample", bundle_rows=1)
-    worker = SimpleNamespace(stage=stage, owner=lambda index: (worker, index))
-    worker.all = [worker]
-    pool = resident_pool.ResidentPool([[stage]], None, 3)
-    for i, slot in enumerate(pool._slots):
-        slot.actor = SimpleNamespace(begin=method(i / 32), run=method(600, [i]), end=method(0))
-    shards = num_prompts // SHARD_SIZE
-    pool._stream([worker], range(shards), None, "channel", lambda: None)
-    assert len(got) == ENGINES and got.total() == shards
-    assert now[0] < 600 * -(-shards // (ENGINES * POOL.in_flight)) + 1  # and each kept its batch full
 
 
 STREAM = """

@@ -18,7 +18,8 @@ from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.placement import machine, shortages
 from rayflow.pipeline.progress.status_file import read_lost_nodes
 from rayflow.pipeline.progress.workers import HEARTBEATS
-from rayflow.pipeline.runners.ray import lost_nodes, monitor
+from rayflow.pipeline.runners import stalls
+from rayflow.pipeline.runners.ray import lost_nodes
 from rayflow.pipeline.runners.ray.heartbeat import TRAINING, heartbeats, listening
 from rayflow.pipeline.runners.ray.runner import _training_progress
 from rayflow.pipeline.stages.score import ScoreStage
@@ -43,9 +44,9 @@ def test_a_shard_may_take_longer_than_the_stall_limit(
 ) -> None:
     """The watch begins with the first token, since the start of an actor takes as long as the machine likes."""
     monkeypatch.setattr(ray.data.DataContext.get_current(), "execution_no_progress_timeout_s", 9)
-    watch = monitor._watch
+    watch = stalls._watch
     monkeypatch.setattr(
-        monitor, "_watch", lambda *given: (wait_until(HEARTBEATS.signs_of_life), watch(*given))
+        stalls, "_watch", lambda *given: (wait_until(HEARTBEATS.signs_of_life), watch(*given))
     )
     sample = settings["sample"] | {"engine": {"kind": "fake", "latency_seconds": 20}}
     config = with_settings(

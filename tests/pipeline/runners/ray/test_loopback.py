@@ -25,8 +25,8 @@ def listening(driver):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_resident", [True, False])
-def test_a_run_listens_on_loopback_only(is_resident, settings, tiny_model, tmp_path, ray_home):
+@pytest.mark.parametrize("runner", ["ray", "local"])
+def test_a_run_listens_on_loopback_only(runner, settings, tiny_model, tmp_path, ray_home):
     changes = {
         "model": tiny_model,
         "sample": {
@@ -37,7 +37,8 @@ def test_a_run_listens_on_loopback_only(is_resident, settings, tiny_model, tmp_p
         "train": {"batch_size": 1, "precision": "float32"},
         "reference": {"precision": "float32"},
         "compute": {
-            "resident_workers": is_resident,
+            "runner": runner,
+            "resident_workers": True,
             "score": {"num_cpus": 0.25},
             "train": {"num_workers": 1},
         },
@@ -51,5 +52,6 @@ def test_a_run_listens_on_loopback_only(is_resident, settings, tiny_model, tmp_p
             with contextlib.suppress(psutil.NoSuchProcess):
                 seen |= listening(psutil.Process(run.pid))
             time.sleep(0.5)
-    assert run.returncode == 0 and {"gcs_server", "raylet"} <= {name for name, _ in seen}
+    assert run.returncode == 0 and seen
+    assert ({"gcs_server", "raylet"} <= {name for name, _ in seen}) == (runner == "ray")
     assert not {each for each in seen if not is_loopback(f"[{each[1]}]" if ":" in each[1] else each[1])}

@@ -14,8 +14,9 @@ import ray
 
 from rayflow.config import PoolOptions
 from rayflow.errors import StageError
-from rayflow.pipeline.runners.ray.monitor import stall_watch
+from rayflow.pipeline.runners.ray.monitor import append_ray_state
 from rayflow.pipeline.runners.ray.runner import crowded
+from rayflow.pipeline.runners.stalls import stall_watch
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.runtime.signals import stoppable
 
@@ -34,7 +35,13 @@ def test_a_main_thread_that_waits_is_woken_with_an_error_and_a_file(
             StageError, match=r"sample, score: nothing was finished for 0.005 minutes[\s\S]*stall-20"
         ),
         stoppable(),
-        stall_watch(0.3 * SECOND, lambda: 7, lambda: "sample, score\n  sample: 3 of 8 pending", tmp_path),
+        stall_watch(
+            0.3 * SECOND,
+            lambda: 7,
+            lambda: "sample, score\n  sample: 3 of 8 pending",
+            tmp_path,
+            append_ray_state,
+        ),
     ):
         threading.Event().wait(30)
     assert time.monotonic() - begin < 25

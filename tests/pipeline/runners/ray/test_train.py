@@ -226,6 +226,29 @@ def test_training_goes_on_with_another_number_of_workers(
 
 
 @pytest.mark.slow
+def test_a_training_of_an_earlier_releases_resident_workers_resumes(
+    cluster, tiny_model, groups, plain, tmp_path
+):
+    """Its checkpoints had another name and a marker, and Ray Train had no list of them."""
+
+    def run():
+        job = small_job(tiny_model, groups, tmp_path / "out", choose=ChoiceOptions(every_steps=3))
+        job = dataclasses.replace(job, judge=StopsOnce(tmp_path / "stopped"))
+        return train_with_ray(job, TrainCompute(1, max_failures=0), "run", tmp_path / "storage")
+
+    with pytest.raises(StageError, match="restarts are used up"):
+        run()
+    done, directory = read_metrics(tmp_path / "out" / "metrics.jsonl"), tmp_path / "storage" / "run"
+    (directory / CHECKPOINT_MANAGER_SNAPSHOT_FILENAME).unlink(missing_ok=True)
+    (saved,) = directory.glob("checkpoint_step-*")
+    (saved / "complete.json").write_text('{"step": 2}')
+    saved.rename(directory / saved.name.replace("step", "resident_step"))
+    result = run()
+    assert_same_history(result.metrics_history, plain[1])
+    assert result.metrics_history[:2] == done
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("damaged", ["file", "list"])
 def test_a_damaged_checkpoint_is_passed_over_for_the_one_before_by_any_number_of_workers(
     cluster, tiny_model, groups, plain, tmp_path, damaged

@@ -1,4 +1,4 @@
-"""`rayflow run` with rounds on resident Ray workers, killed and resumed."""
+"""`rayflow run` with rounds in the one process that it chooses itself, killed and resumed."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 import yaml
 
+from rayflow.pipeline.runners.executors import LOCAL, read_executors
+
 pytestmark = [pytest.mark.chaos, pytest.mark.trainer]
 
 
-def test_a_killed_run_resumes_to_the_weights_of_an_uninterrupted_one(
-    settings, tiny_model, tmp_path, ray_home
-):
+def test_a_killed_run_resumes_to_the_weights_of_an_uninterrupted_one(settings, tiny_model, tmp_path):
     train = {"batch_size": 1, "num_epochs": 8, "learning_rate": 1e-3, "checkpoint_every_steps": 2}
     changes = {
         "model": tiny_model,
@@ -32,7 +32,7 @@ def test_a_killed_run_resumes_to_the_weights_of_an_uninterrupted_one(
     }
     (tmp_path / "run.yaml").write_text(yaml.safe_dump(settings | changes))
     runs = Path(settings["runs_dir"])
-    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4]), "HOME": str(ray_home)}
+    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
     environment.pop("RAY_ADDRESS", None)
 
     def start(name):
@@ -48,12 +48,12 @@ def test_a_killed_run_resumes_to_the_weights_of_an_uninterrupted_one(
         ]
 
     killed = start("killed")
-    while not any(runs.glob("killed/round-2/*-train/checkpoints/*/complete.json")):
+    while not any(runs.glob("killed/round-2/*-train/checkpoints/step-*[0-9]")):
         assert killed.poll() is None, (tmp_path / "killed.txt").read_text()
         time.sleep(0.02)
     killed.kill()
     killed.wait()
     assert not any(runs.glob("killed/round-2/*-train/manifest.json"))
     expected = weights("uninterrupted")
-    assert len(set(expected)) == 3 and len(list(runs.glob("uninterrupted/logs/resident-*.log"))) == 2
+    assert len(set(expected)) == 3 and read_executors(runs / "uninterrupted/round-3/logs") == [LOCAL]
     assert weights("killed") == expected
