@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import os
 
+from rayflow.core import events
+
 # Ray reads these when it is first imported or started; a user's own settings win.
 os.environ.setdefault("RAY_DATA_DISABLE_PROGRESS_BARS", "1")
 os.environ.setdefault("RAY_TRAIN_V2_ENABLED", "1")
@@ -15,9 +17,8 @@ os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
 
 
 def warn(text: str) -> None:
-    """Say something on standard output, for standard error is the log's; nothing where there is nothing."""
-    if text:
-        print(f"Warning: {text}", flush=True)
+    """On the driver: emit a warning, unless it has no text. `rayflow status` finds it in a job's log by its label."""
+    events.warn(text, label="Warning:")
 
 
 def work_in(folder: str) -> None:

@@ -10,6 +10,7 @@ from rayflow.pipeline.runners.ray.environment import warn
 
 import ray
 
+from rayflow.core.events import with_listeners
 from rayflow.pipeline.progress.status_file import note_lost_node
 from rayflow.runtime.threads import every
 from rayflow.storage.paths import Place
@@ -25,6 +26,7 @@ def reporting_lost_nodes(logs: Place) -> Iterator[None]:
     """Report each node that goes while the block runs, once."""
     known = {node["NodeID"] for node in ray.nodes() if not node["Alive"]}
 
+    @with_listeners
     def look() -> None:
         nodes = ray.nodes()
         for node in nodes:

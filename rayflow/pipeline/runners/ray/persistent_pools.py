@@ -8,6 +8,7 @@ Ray Data restarts a lost actor and gives it the same shards again, so the shard 
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import secrets
 import sys
@@ -151,7 +152,7 @@ class PersistentActor:
 
     def _restart(self, error: Exception) -> None:
         """Ray starts the actor again, with a new engine."""
-        print(f"{type(error).__name__}: {error} Ending this worker.", file=sys.stderr, flush=True)
+        logging.getLogger(__name__).error("%s: %s Ending this worker.", type(error).__name__, error)
         self._worker.send_log()
         os._exit(1)
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import re
 import secrets
@@ -125,7 +126,7 @@ class ShardActor:
         except EngineDeadError as error:
             # An actor whose engine died would go on failing every shard. Ending the process makes Ray start
             # a fresh one and give it the same shards again.
-            print(f"{error} Ending this worker.", file=sys.stderr, flush=True)
+            logging.getLogger(__name__).error("%s Ending this worker.", error)
             self._log.send()
             os._exit(1)
         except Exception:

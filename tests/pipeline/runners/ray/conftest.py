@@ -6,6 +6,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from rich.console import Console
+
+from rayflow.terminal.listener import printing_to
 
 
 @pytest.fixture(scope="package")  # shut down before tests elsewhere that start a Ray of their own
@@ -19,3 +22,10 @@ def ray_cluster(ray_home: Path) -> Iterator[None]:
         ray.init("local", num_cpus=4, log_to_driver=False, include_dashboard=False, logging_level="ERROR")
         yield
         ray.shutdown()
+
+
+@pytest.fixture
+def terminal(capsys: pytest.CaptureFixture) -> Iterator[None]:
+    """Events are printed, as by the command line."""
+    with printing_to(Console()):
+        yield

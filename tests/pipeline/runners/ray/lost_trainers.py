@@ -13,6 +13,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from rich.console import Console
+
+from rayflow.core.events import with_listeners
+from rayflow.terminal.listener import printing_to
 from rayflow.training.options import ChoiceOptions
 
 
@@ -78,7 +82,7 @@ def main(folder: Path) -> None:
     compute = TrainCompute(2, {"CPU": 1, "trainer": 1}, max_failures=0, patience_s=2)
     try:
         with ThreadPoolExecutor() as pool:  # machines are started in the main thread
-            training = pool.submit(train_with_ray, job, compute, "run", folder / "storage")
+            training = pool.submit(with_listeners(train_with_ray), job, compute, "run", folder / "storage")
             wait_for(seen / "3-2")
             cluster.remove_node(trainers[1], allow_graceful=False)
             wait_for(seen / "3-1")
@@ -98,4 +102,5 @@ def main(folder: Path) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    with printing_to(Console()):
+        main(Path(sys.argv[1]))

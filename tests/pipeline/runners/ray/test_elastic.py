@@ -42,6 +42,7 @@ def resumed(job, *available, saved_by=None):
     return elastic.workers_to_resume_on(job, 16, wait, clock=lambda: seconds[0]), seconds[0]
 
 
+@pytest.mark.usefixtures("terminal")
 def test_training_waits_while_the_model_does_not_fit_on_the_workers_that_are_left(job, capsys):
     assert resumed(job, 0, 2, 2, 8) == (8, 1200)
     printed = capsys.readouterr().out
@@ -49,6 +50,7 @@ def test_training_waits_while_the_model_does_not_fit_on_the_workers_that_are_lef
     assert "resumes on 8 of 16 workers" in printed
 
 
+@pytest.mark.usefixtures("terminal")
 def test_training_waits_as_long_as_converting_its_checkpoint_would_take(job, capsys):
     assert resumed(job, 8, 8, 8, saved_by=16) == (8, 900)
     assert "would take about 13 minutes" in capsys.readouterr().out

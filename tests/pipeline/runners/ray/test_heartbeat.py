@@ -112,6 +112,7 @@ def test_all_workers_of_a_pool_may_fail_to_start_together(settings: dict, tmp_pa
     assert len(plan.artifacts["score"].shards.committed()) == 3
 
 
+@pytest.mark.usefixtures("terminal")
 def test_a_lost_node_is_reported_once_and_an_idle_one_is_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:

@@ -125,6 +125,7 @@ def test_a_group_that_this_machine_never_holds_is_refused(
     started(here, Stage("sample", grows))
 
 
+@pytest.mark.usefixtures("terminal")
 def test_of_a_cluster_that_may_grow_it_is_said(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture
 ) -> None:
