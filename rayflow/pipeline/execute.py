@@ -24,7 +24,6 @@ from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.reward_inputs import reward_input_findings
 from rayflow.pipeline.checks.spend import planned_call_findings, spending_summary
 from rayflow.pipeline.estimates import store_estimates
-from rayflow.pipeline.guests import guests_of
 from rayflow.pipeline.plan import Plan, check_before, stored_stages
 from rayflow.pipeline.progress.events import StageFinished
 from rayflow.pipeline.progress.monitor import ProgressMonitor, stopwatch
@@ -35,9 +34,10 @@ from rayflow.pipeline.run_dir import open_run, store_config
 from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardStage, ShardWorker, Stage, StageContext, Step, WholeStage
-from rayflow.pipeline.stages.prompts import NUM_UNDRAWN
+from rayflow.pipeline.stages.prompts import NUM_UNDRAWN, PromptStage
 from rayflow.pipeline.stages.reference import RECOMPUTED, ReferenceStage, is_recomputed
 from rayflow.pipeline.stages.score import guard_advice
+from rayflow.pipeline.stages.set_aside import SetAsideStage
 from rayflow.pipeline.stored_roles import store_roles
 from rayflow.pipeline.user_code.changes import CodeCheck, check_code, edits_since
 from rayflow.pipeline.verdict.decision import FILE as VERDICT
@@ -209,10 +209,7 @@ class Pipeline:
                 self._start_runner(wanted)
             if any("reference" in stage.inputs for stage in todo):
                 self._correct_reference()
-            if todo and isinstance(todo[0], ShardStage):
-                self._run_streams([todo, *self._guests(todo, steps[place + 1 :])])
-            elif todo:
-                self._run_whole(todo[0])
+            self._run_step(todo, steps[place + 1 :])
 
     def _correct_reference(self) -> None:
         """Nothing is trained on the log-probabilities of a sampler that computes another function than the trainer."""
@@ -248,19 +245,36 @@ class Pipeline:
         for name in sorted({name for stage in todo for name in stage.inputs} - made):
             self._plan.artifacts[name].manifest()
 
-    def _guests(
-        self, stages: Sequence[ShardStage], later: Sequence[Sequence[Stage]]
-    ) -> list[list[ShardStage]]:
-        """The streams of `guests_of`, whose prompts are read here."""
-        plan, found = self._plan, []
-        for todo, awaited in guests_of(plan, stages, later, lambda name: plan.artifacts[name].committed):
-            for stage in awaited:
-                self._run_whole(stage)
-            found.append(todo)
-        return found
+    def _run_step(self, todo: Sequence[Stage], later: Sequence[Sequence[Stage]]) -> None:
+        """Run the unfinished stages of a step, and the later streams that need the same models.
+
+        So a policy's engine is started once for the training prompts, those of the evaluation and the benchmarks.
+        """
+        if todo and isinstance(todo[0], ShardStage):
+            self._run_streams([todo, *self._attached_streams(todo, later)])
+        elif todo:
+            self._run_whole(todo[0])
+
+    def _attached_streams(
+        self, stages: Sequence[Stage], later: Sequence[Sequence[Stage]]
+    ) -> list[list[Stage]]:
+        """The later streams that the workers of `stages` can serve now. Their prompts are read here."""
+        plan, streams = self._plan, []
+        for step in later:
+            todo = [stage for stage in step if not plan.artifacts[stage.name].committed]
+            if not todo or len(todo) > len(stages) or not all(map(_serves, stages, todo)):
+                continue
+            own = {stage.name for stage in todo}
+            inputs = dict.fromkeys(name for stage in todo for name in plan.inputs(stage) if name not in own)
+            missing = [plan.stages[name] for name in inputs if not plan.artifacts[name].committed]
+            if all(isinstance(stage, PromptStage | SetAsideStage) for stage in missing):
+                for stage in missing:
+                    self._run_whole(stage)
+                streams.append(todo)
+        return streams
 
     def _run_streams(self, streams: Sequence[Sequence[ShardStage]]) -> None:
-        """The stages of a stream that are not finished, over every shard that any of them lacks, and its guests'."""
+        """Run the unfinished stages of each stream on the shards that they lack, all on the first stream's workers."""
         plan = self._plan
         begun = [self._begin(stages) for stages in streams]
         counts = [count for stream in begun for count in stream.counts]
@@ -344,10 +358,7 @@ class Pipeline:
             failed = {index for stage in todo for index in failed_rows(artifacts[stage.name])}
             for stage in todo if failed else ():  # they may have stopped the last command
                 artifacts[stage.name].forget(failed)
-            if todo and isinstance(todo[0], ShardStage):
-                inner._run_streams([todo, *inner._guests(todo, steps[place + 1 :])])
-            elif todo:
-                inner._run_whole(todo[0])
+            inner._run_step(todo, steps[place + 1 :])
         return artifacts
 
     def _say(self, manifest: Manifest, was_stored: bool = False) -> None:
@@ -375,6 +386,10 @@ class _Stream:
     pending: list[int]
 
 
+def _serves(stage: Stage, other: Stage) -> bool:
+    return isinstance(stage, ShardStage) and isinstance(other, ShardStage) and stage.serves(other)
+
+
 def _is_intact(artifact: Artifact) -> bool:
     try:
         if artifact.identity is not None and artifact.committed:
@@ -385,18 +400,18 @@ def _is_intact(artifact: Artifact) -> bool:
 
 
 def _one_stream(streams: Sequence[_Stream]) -> tuple[list[ShardWorker], list[int]]:
-    """The workers of the first stream with the others as their guests, and all pending shards, numbered through."""
-    host, *guests = streams
+    """The workers of the first stream with the others attached, and all pending shards, numbered through."""
+    main, *attached = streams
     firsts = list(itertools.accumulate(stream.num_shards for stream in streams[:-1]))
     workers = [
         replace(
             worker,
             guests=tuple(
-                (first, guest.workers[place] if place < len(guest.workers) else None)
-                for first, guest in zip(firsts, guests, strict=True)
+                (first, other.workers[place] if place < len(other.workers) else None)
+                for first, other in zip(firsts, attached, strict=True)
             ),
         )
-        for place, worker in enumerate(host.workers)
+        for place, worker in enumerate(main.workers)
     ]
     pending = [
         first + index for first, stream in zip([0, *firsts], streams, strict=True) for index in stream.pending
@@ -434,10 +449,10 @@ def _earlier(artifacts: Sequence[Artifact]) -> list[float]:
     return [after - before for before, after in pairwise(totals)]
 
 
-def added_seconds(start: float, host: Sequence[float], *guests: Sequence[float]) -> list[float]:
+def added_seconds(start: float, main: Sequence[float], *attached: Sequence[float]) -> list[float]:
     """Stages overlap: each is charged the time since another one finished, so that the times add up to the run's."""
-    # A guest that overtakes its host by a moment would be charged all of their shared time.
-    finishes = [*host, *(finish for guest in guests for finish in map(max, guest, host))]
+    # An attached stream that overtakes the main one by a moment would be charged all of their shared time.
+    finishes = [*main, *(finish for other in attached for finish in map(max, other, main))]
     added, before = [0.0] * len(finishes), start
     for place in sorted(range(len(finishes)), key=finishes.__getitem__):
         added[place], before = max(0.0, finishes[place] - before), max(before, finishes[place])

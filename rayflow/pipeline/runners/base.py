@@ -35,7 +35,7 @@ class Runner(Protocol):
 
         Args:
             workers: one per stage, in order.
-            shards: indices that at least one stage lacks; those of guests too (see `ShardWorker`).
+            shards: indices that at least one stage lacks; those of attached streams too (see `ShardWorker`).
             check: called now and then; raises to stop a stage whose rows fail too often.
         """
 

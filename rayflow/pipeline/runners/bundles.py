@@ -18,12 +18,12 @@ from rayflow.pipeline.stages.base import ShardWorker, Work
 
 
 def bundles(worker: ShardWorker, shards: Sequence[int]) -> list[range]:
-    """Group a stream's pending shards, in order, for the stage of `worker` and its guests."""
+    """Group a stream's pending shards, in order, for the stage of `worker` and those attached to it."""
     owners = [worker.owner(index)[0] for index in shards]
     pending = Counter(map(id, owners))
     sizes = {id(worker): _size(worker, pending[id(worker)])}
     own = math.ceil(pending[id(worker)] / sizes[id(worker)])
-    sizes |= {id(guest): _size(guest, pending[id(guest)], own) for guest in worker.all[1:]}
+    sizes |= {id(other): _size(other, pending[id(other)], own) for other in worker.all[1:]}
     found: list[range] = []
     previous = None
     for index, owner in zip(shards, owners, strict=True):
@@ -47,17 +47,17 @@ def fair_share(pool: PoolOptions, num_bundles: int) -> float:
 
 
 def count_own(worker: ShardWorker, pending: Sequence[range]) -> int:
-    """The bundles of a stream itself, which are most of its work; its guests' if it has none left."""
+    """The bundles of a stream itself, which are most of its work; the attached ones' if it has none left."""
     return sum(worker.owner(each.start)[0] is worker for each in pending) or len(pending)
 
 
-def _size(worker: ShardWorker, pending: int, host_bundles: int = 0) -> int:
+def _size(worker: ShardWorker, pending: int, main_bundles: int = 0) -> int:
     stage = worker.stage
     if not pending or stage.bundle_rows <= 1 or stage.pool is None:
         return 1
     source = worker.sources[0]
     rows = max(1.0, source.manifest().num_rows / (source.num_shards or 1))
-    in_flight = min(stage.pool.in_flight, fair_share(stage.pool, host_bundles))
+    in_flight = min(stage.pool.in_flight, fair_share(stage.pool, main_bundles))
     share = pending / (stage.pool.most_workers * in_flight)  # no worker may take another's shards
     return math.ceil(min(stage.bundle_rows / rows, share))
 

@@ -286,7 +286,7 @@ def _add(
     alone: bool,
     channel: str,
     num_bundles: int,
-    with_guests: int,
+    all_bundles: int,
 ) -> ray.data.Dataset:
     stage = worker.stage
     pool = stage.pool
@@ -298,13 +298,13 @@ def _add(
         return data.map_batches(
             run_task,
             batch_size=1,
-            compute=ray.data.TaskPoolStrategy(size=min(cores, with_guests)),
+            compute=ray.data.TaskPoolStrategy(size=min(cores, all_bundles)),
             fn_kwargs=given,
             **resources,
         )
     share = fair_share(pool, num_bundles)
     # An actor that gets no shard would still load its model, and make an autoscaler start a node.
-    size = min(pool.num_workers, with_guests) if isinstance(pool.num_workers, int) else pool.num_workers
+    size = min(pool.num_workers, all_bundles) if isinstance(pool.num_workers, int) else pool.num_workers
     return data.map_batches(
         ShardActor,
         batch_size=1,
