@@ -133,6 +133,7 @@ def stream_state(workers: Sequence[ShardWorker]) -> str:
     lines = [", ".join(worker.stage.name for worker in workers)]
     for worker in itertools.chain.from_iterable(each.all for each in workers):
         pool, pending = worker.stage.pool, worker.target.pending_shards()
+        assert pool is not None  # every shard stage has one
         held = f"{pool.num_workers} workers" if worker.stage.actor else "tasks"
         lines.append(
             f"  {worker.stage.name}: {len(pending)} of {worker.target.num_shards} shards pending "
