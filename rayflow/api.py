@@ -425,7 +425,7 @@ def _settings(
     config: str | os.PathLike[str] | Place | Mapping[str, Any], overrides: Overrides, schema: type[_Config]
 ) -> _Config:
     from rayflow.config.load import as_overrides, load_options, plain
-    from rayflow.pipeline.run_dir import config_of
+    from rayflow.pipeline.stored_config import config_of
 
     if isinstance(config, Mapping):
         return load_options(plain(config), as_overrides(overrides), schema, "The configuration")

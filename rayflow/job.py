@@ -37,8 +37,8 @@ from rayflow.pipeline.residency import MakeRunner, runners
 from rayflow.pipeline.result import result_run, source_note
 from rayflow.pipeline.rounds.configs import checked_rounds
 from rayflow.pipeline.rounds.history import read_history
-from rayflow.pipeline.run_dir import begun_configs, keep_defaults
 from rayflow.pipeline.runners.local import LocalRunner
+from rayflow.pipeline.stored_config import begun_configs, keep_defaults
 from rayflow.pipeline.tracking import Tracking
 from rayflow.report.next_steps import next_steps
 from rayflow.report.page import SUMMARY

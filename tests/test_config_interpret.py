@@ -14,7 +14,8 @@ from rayflow.config.load import as_overrides, load_options, overridden, plain, r
 from rayflow.errors import ConfigError
 from rayflow.migrate.defaults import kept_settings
 from rayflow.pipeline.plans.evaluation import evaluation_config
-from rayflow.pipeline.run_dir import keep_defaults, store_config, stored_config
+from rayflow.pipeline.run_dir import store_config
+from rayflow.pipeline.stored_config import keep_defaults, stored_config
 from tests.test_config import MINIMAL, file  # noqa: F401
 
 

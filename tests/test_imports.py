@@ -92,7 +92,7 @@ MAY_PRINT = {
     "demo_tickets",
 }
 # This code also runs in workers. They have no listeners, and their standard streams reach the driver.
-IN_WORKERS = ("runtime/", "storage/", "pipeline/runners/ray/", "pipeline/stages/validation.py")
+IN_WORKERS = ("runtime/", "storage/", "pipeline/stages/validation.py")
 # Manifests are text: they know what a cluster is made from, not what runs on it.
 MANIFESTS = (
     "cluster/sizing.py",
@@ -115,8 +115,7 @@ LOADED_LATE = (
             "heartbeat",
             "lost_nodes",
             "persistent_pools",
-            "resident_pool",
-            "resident_worker",
+            "pool_worker",
             "loopback",
             "torch_backend",
         )

@@ -115,7 +115,7 @@ def show(config: Subject, set_: Overrides = None) -> None:
     """
     from rayflow.config import load_config, schema_of
     from rayflow.config.study import StudyConfig
-    from rayflow.pipeline.run_dir import job_of, stored_config
+    from rayflow.pipeline.stored_config import job_of, stored_config
 
     overrides = set_ or []
     if config.is_dir():
@@ -193,7 +193,7 @@ def verify(
     """
     from rayflow.pipeline.plans.stored import open_any
     from rayflow.pipeline.rounds.history import read_history, round_folders
-    from rayflow.pipeline.run_dir import job_of
+    from rayflow.pipeline.stored_config import job_of
     from rayflow.tools.verify import repair as repair_
     from rayflow.tools.verify import verify
 

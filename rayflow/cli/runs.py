@@ -72,7 +72,7 @@ def train_reward(
     """
     from rayflow import job
     from rayflow.config.reward import RewardConfig
-    from rayflow.pipeline.run_dir import config_of
+    from rayflow.pipeline.stored_config import config_of
 
     with job_command("train-reward", config, set_, dry_run, as_json):
         settings = config_of(config, set_ or (), RewardConfig)

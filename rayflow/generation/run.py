@@ -13,12 +13,12 @@ from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.checks.cluster_gpus import ask_cluster
 from rayflow.pipeline.command import Command
 from rayflow.pipeline.plan import JobChecks, Plan
-from rayflow.pipeline.run_dir import keep_defaults
 from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.role import Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.pipeline.stored_config import keep_defaults
 from rayflow.storage.paths import Place
 
 

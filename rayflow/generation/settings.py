@@ -37,7 +37,7 @@ from rayflow.pipeline.result import (
     starting_model,
 )
 from rayflow.pipeline.rounds.weights import stored_model
-from rayflow.pipeline.run_dir import begun_configs, config_of, job_of
+from rayflow.pipeline.stored_config import begun_configs, config_of, job_of
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.model.serving import required_pointer
 from rayflow.refresh.table.changes import stored_prompts

@@ -406,7 +406,7 @@ def _one_stream(streams: Sequence[_Stream]) -> tuple[list[ShardWorker], list[int
     workers = [
         replace(
             worker,
-            guests=tuple(
+            attached=tuple(
                 (first, other.workers[place] if place < len(other.workers) else None)
                 for first, other in zip(firsts, attached, strict=True)
             ),

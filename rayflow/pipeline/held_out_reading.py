@@ -12,7 +12,7 @@ from rayflow.config.load import read_settings
 from rayflow.core.rows import Prompt
 from rayflow.errors import RayflowError
 from rayflow.pipeline.result import result_run
-from rayflow.pipeline.run_dir import begun_configs, stored_config
+from rayflow.pipeline.stored_config import begun_configs, stored_config
 from rayflow.sources.read import read
 from rayflow.storage.paths import as_place
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from rayflow.errors import ArtifactError, ConfigError
-from rayflow.pipeline.run_dir import job_of
 from rayflow.pipeline.status import read_status
+from rayflow.pipeline.stored_config import job_of
 from rayflow.storage.owner import is_table
 from rayflow.storage.paths import Place, names_in
 

@@ -103,7 +103,7 @@ def read_status(directory: Place | str, planned: bool = False) -> Status:
             is_reported = _is_reported(root / "study.json", root.glob("rows/*/*/.lock"))
             return _of_parts(root, owner_of(root), _IN_STUDY, is_reported)
         return _of_run(root, owner_of(root), planned)
-    from rayflow.pipeline.run_dir import no_job
+    from rayflow.pipeline.stored_config import no_job
 
     raise no_job(root)
 

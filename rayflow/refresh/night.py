@@ -23,7 +23,7 @@ from rayflow.pipeline.checks.cluster_gpus import ask_cluster
 from rayflow.pipeline.data_versions import with_data_versions
 from rayflow.pipeline.held_out_reading import with_training_reading
 from rayflow.pipeline.rated_models import raters_objection
-from rayflow.pipeline.run_dir import kept_defaults
+from rayflow.pipeline.stored_config import kept_defaults
 from rayflow.redaction import hide
 from rayflow.refresh import history
 from rayflow.refresh.announce import announce, announced_night

@@ -34,7 +34,7 @@ from rayflow.pipeline.prompt_format import (
     read_prompt_format,
     write_prompt_format,
 )
-from rayflow.pipeline.run_dir import first_round_config
+from rayflow.pipeline.stored_config import first_round_config
 from rayflow.report.benchmarks import benchmark_sections, benchmarks_markdown
 from rayflow.report.job import committed
 from rayflow.report.markdown import escape_markdown

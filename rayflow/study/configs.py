@@ -14,7 +14,7 @@ from rayflow.config.study import StudyConfig
 from rayflow.errors import ConfigError
 from rayflow.pipeline.plans.evaluation import build_evaluation_plan
 from rayflow.pipeline.plans.reward import build_reward_plan
-from rayflow.pipeline.run_dir import kept_defaults
+from rayflow.pipeline.stored_config import kept_defaults
 from rayflow.storage.paths import Place
 
 PREFERENCES, PROXY = "{preferences}", "{proxy}"
@@ -181,7 +181,7 @@ class Study:
         return value
 
     def keep_defaults(self) -> Study:
-        """The study as its folder has it, where a default has changed since (see `run_dir.keep_defaults`)."""
+        """The study as its folder has it, where a default has changed since (see `keep_defaults`)."""
         kept, study = [], self.config
         for part, config in self.parts().items():
             begun = next(self.config.root.glob(f"{_FOLDERS[part]}/config.yaml"), None)

@@ -16,8 +16,8 @@ from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.plan import stored_stages
 from rayflow.pipeline.result import result_run
 from rayflow.pipeline.rounds.history import round_folders
-from rayflow.pipeline.run_dir import no_job
 from rayflow.pipeline.stages.role import Role
+from rayflow.pipeline.stored_config import no_job
 from rayflow.pipeline.stored_roles import read_roles
 from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.storage.artifact import Artifact, fingerprint

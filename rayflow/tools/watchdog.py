@@ -14,8 +14,8 @@ from rayflow.notifications.event import Event, Subject, iso_time
 from rayflow.notifications.log import NotificationLog
 from rayflow.notifications.notifier import send
 from rayflow.notifications.options import NotifyOptions
-from rayflow.pipeline.run_dir import begun_configs, no_job
 from rayflow.pipeline.status import read_status
+from rayflow.pipeline.stored_config import begun_configs, no_job
 from rayflow.refresh import history
 from rayflow.refresh.announce import night_event, publish, stored_notify
 from rayflow.refresh.folder import RefreshFolder

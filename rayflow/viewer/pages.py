@@ -92,7 +92,7 @@ class Viewer:
             ArtifactError: what it is instead.
         """
         if jobs.kind_of(self.root) is None and not jobs.list_jobs(self.root, None):
-            from rayflow.pipeline.run_dir import no_job
+            from rayflow.pipeline.stored_config import no_job
 
             raise no_job(self.root)
 

@@ -19,10 +19,10 @@ from rayflow.errors import ConfigError, EngineDeadError, StageError
 from rayflow.pipeline import residency
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.run_dir import stored_config
 from rayflow.pipeline.runners import resident
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.pipeline.stored_config import stored_config
 from tests.pipeline.test_rounds import settings  # noqa: F401
 
 EVENTS: list[str] = []

@@ -20,7 +20,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.plans.selection import reselected
 from rayflow.pipeline.reuse import Shelf, same_making
-from rayflow.pipeline.run_dir import stored_config
+from rayflow.pipeline.stored_config import stored_config
 from tests.pipeline.conftest import cheerful
 from tests.pipeline.helpers import data_plan, run_data, tables
 

@@ -14,7 +14,7 @@ from rich.console import Console
 
 from rayflow import job as jobs
 from rayflow.config import RunConfig
-from rayflow.pipeline.run_dir import stored_config
+from rayflow.pipeline.stored_config import stored_config
 from rayflow.runtime.gpu_specs import GIB
 from rayflow.terminal.listener import printing_to
 from rayflow.training import memory_choice

@@ -1,7 +1,7 @@
 """The stages of benchmarks, in a run and in an evaluation.
 
 Sampling and verifying are separate steps. So the samplers of all benchmarks can share the engine of an earlier step
-whatever their rewards are (see `pipeline.guests`).
+whatever their rewards are (see `pipeline.execute`).
 """
 
 from __future__ import annotations

@@ -26,7 +26,6 @@ from rayflow.pipeline.plans.comparison import comparison_stages, scored_side, ta
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.result import keeps_start, result_run, starting_model
 from rayflow.pipeline.rounds.weights import stored_model
-from rayflow.pipeline.run_dir import config_of, job_of, names_other_file, stored_config
 from rayflow.pipeline.stages.base import Stage, Step
 from rayflow.pipeline.stages.benchmark import TrainingData
 from rayflow.pipeline.stages.encode import EncodeStage, GivenStage
@@ -37,6 +36,7 @@ from rayflow.pipeline.stages.reference import LogprobStage
 from rayflow.pipeline.stages.role import ComparedModel, Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.side_by_side import SideBySideStage
+from rayflow.pipeline.stored_config import config_of, job_of, names_other_file, stored_config
 from rayflow.storage.paths import Place, as_place
 
 PROMPTS = "prompts"

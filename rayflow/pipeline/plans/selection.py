@@ -13,7 +13,8 @@ from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.retry.patch import has_unfinished_retry
 from rayflow.pipeline.reuse import Shelf, remade, take_over
 from rayflow.pipeline.rounds.history import ROUND_NAME, read_history
-from rayflow.pipeline.run_dir import open_run, stored_config
+from rayflow.pipeline.run_dir import open_run
+from rayflow.pipeline.stored_config import stored_config
 from rayflow.pipeline.user_code.changes import IGNORE_ADVICE, CurrentCode, changes_in_words, check_code
 
 _PLACE = ("name=", "runs_dir=", "on_code_change=")

@@ -6,7 +6,7 @@ from rayflow.config.job_kinds import RUN, JobKind
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.result import keeps_start, result_run
-from rayflow.pipeline.run_dir import job_of, stored_config
+from rayflow.pipeline.stored_config import job_of, stored_config
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place, as_place
 

@@ -103,9 +103,9 @@ class ProgressMonitor:
         for place, each in enumerate(self._stages):
             status, feeder = each.status, each.count.after
             later = (other.status.state for other in self._stages[place + 1 :])
-            may_wait_for_guest = status.state == "starting" and "running" in later
+            may_wait_for_attached = status.state == "starting" and "running" in later
             keeps_up = feeder is not None and not feeder.is_complete and feeder.done == status.done
-            if may_wait_for_guest or keeps_up:
+            if may_wait_for_attached or keeps_up:
                 waiting.add(status.name)
         return waiting
 

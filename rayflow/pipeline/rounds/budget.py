@@ -27,7 +27,7 @@ class TimeBudget:
     Args:
         config, history: the job's.
         spent: gives the seconds of all commands on the job.
-        held_gpus: those of resident workers, which count also while they are idle.
+        held_gpus: those that the one process holds, which count also while they are idle.
         verdict_factor: gives the cost of the final evaluation, in validations.
 
     Attributes:

@@ -21,8 +21,9 @@ from rayflow.pipeline.plans.held_out import EVALUATION, VALIDATION
 from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.reuse import remade, same_making, share, take_over
 from rayflow.pipeline.rounds.history import round_folders, round_name
-from rayflow.pipeline.run_dir import open_run, stored_config
+from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.pipeline.stored_config import stored_config
 from rayflow.pipeline.user_code.changes import check_code
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.paths import Place

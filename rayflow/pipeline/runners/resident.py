@@ -93,7 +93,7 @@ class Residents:
         if previous is not None and self.run(stage, stage.take_over(previous)):
             if previous is not stage:
                 previous.forget()
-            worker.lend_to_guests()
+            worker.share_models()
         else:
             self._close(role)
             worker.setup()
@@ -115,7 +115,7 @@ class Residents:
     def end(self, worker: ShardWorker) -> None:
         """After the last shard of a step."""
         with self._released():
-            worker.dismiss_guests()
+            worker.unshare_models()
             if not self._role(worker.stage):
                 worker.stage.close()
 

@@ -195,16 +195,16 @@ class ShardStage(Stage):
         """Whether `other` could work with what `setup` loads here, and need not load it again."""
         return False
 
-    def lend(self, other: Any) -> None:
+    def share_with(self, other: Any) -> None:
         """Let a stage that this one serves work with what `setup` has loaded."""
 
     def forget(self) -> None:
-        """Drop all references to what was loaded or lent. A plug-in without `close` is freed only in this way."""
+        """Drop all references to what was loaded or shared. A plug-in without `close` is freed only in this way."""
 
     async def take_over(self, previous: ShardStage) -> bool:
         """In place of `setup`: work with what a finished stage has loaded. False if that is not possible."""
         if served := previous.serves(self):
-            previous.lend(self)
+            previous.share_with(self)
         return served
 
     async def sleep(self) -> bool:
@@ -270,8 +270,8 @@ class ShardWorker:
         sources: the input stages' artifacts, in the order of `stage.inputs`.
         target: the stage's own artifact.
         identity: what the stage is made from, as the run that sent this worker has it.
-        guests: stages of other streams that this one serves, each with the number that its first shard has in this
-            stream, in order; None where a guest stream has no stage in this place.
+        attached: stages of other streams that this one serves, each with the number that its first shard has in this
+            stream, in order; None where an attached stream has no stage in this place.
         account: what its requests to endpoints are charged to.
     """
 
@@ -279,38 +279,38 @@ class ShardWorker:
     sources: tuple[Artifact, ...]
     target: Artifact
     identity: dict[str, Any] | None = None
-    guests: tuple[tuple[int, ShardWorker | None], ...] = ()
+    attached: tuple[tuple[int, ShardWorker | None], ...] = ()
     account: Account | None = None
     fused_layers: FusedLayers = "auto"
 
     def setup(self) -> None:
-        """Load what the stage needs, for its guests too."""
+        """Load what the stage needs, for the attached stages too."""
         set_fused_layers(self.fused_layers)
         self.stage.setup()
-        self.lend_to_guests()
+        self.share_models()
 
-    def lend_to_guests(self) -> None:
-        """Let the guests work with what the stage has loaded."""
-        for _, guest in self.guests:
-            if guest is not None:
-                self.stage.lend(guest.stage)
+    def share_models(self) -> None:
+        """Let the attached stages work with what the stage has loaded."""
+        for _, other in self.attached:
+            if other is not None:
+                self.stage.share_with(other.stage)
 
-    def dismiss_guests(self) -> None:
-        """Take back what was lent: the plan keeps its stages to the end of the run."""
-        for guest in self.all[1:]:
-            guest.stage.forget()
+    def unshare_models(self) -> None:
+        """Take back what was shared: the plan keeps its stages to the end of the run."""
+        for other in self.all[1:]:
+            other.stage.forget()
 
     def owner(self, index: int) -> tuple[ShardWorker | None, int]:
         """Whose shard `index` of the stream is, and which of that worker's; None where there is nothing to do."""
-        for first, guest in reversed(self.guests):
+        for first, other in reversed(self.attached):
             if index >= first:
-                return guest, index - first
+                return other, index - first
         return self, index
 
     @property
     def all(self) -> list[ShardWorker]:
-        """This worker and its guests."""
-        return [self, *(guest for _, guest in self.guests if guest is not None)]
+        """This worker and the attached ones."""
+        return [self, *(other for _, other in self.attached if other is not None)]
 
     async def run(self, index: int) -> Work | None:
         """Compute and commit shard `index`; returns what was done, or None if it was committed already."""

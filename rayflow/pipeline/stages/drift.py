@@ -68,8 +68,8 @@ class TopLogprobsStage(ShardStage):
             return False
         return (other.model, other.precision, other.pool) == (self.model, self.precision, self.pool)
 
-    def lend(self, other: TopLogprobsStage) -> None:
-        """Lend the model."""
+    def share_with(self, other: TopLogprobsStage) -> None:
+        """Share the model."""
         other.get_scorer = self.get_scorer
 
     async def process(self, rows: Sequence[Any]) -> Sequence[Row]:
@@ -87,7 +87,7 @@ class TopLogprobsStage(ShardStage):
         self.forget()
 
     def forget(self) -> None:
-        """Drop the model, also one that was lent."""
+        """Drop the model, also one that was shared."""
         self.get_scorer = None
 
 

@@ -179,8 +179,8 @@ class ReferenceStage(ShardStage):
             return False
         return (other.model, other.precision) == (self.model, self.options.precision)
 
-    def lend(self, other: TopLogprobsStage) -> None:
-        """Lend the model, which is still loaded at its first use."""
+    def share_with(self, other: TopLogprobsStage) -> None:
+        """Share the model, which is still loaded at its first use."""
         other.get_scorer = self._loaded
 
     async def process(self, rows: Sequence[Any]) -> Sequence[Reference | Failure]:

@@ -270,8 +270,8 @@ class SampleStage(ShardStage):
             other.pool,
         )
 
-    def lend(self, other: SampleStage) -> None:
-        """Lend the engine."""
+    def share_with(self, other: SampleStage) -> None:
+        """Share the engine."""
         other._engine, other._needs = self._engine, self._needs
         other._setup_encoding()
 
@@ -282,7 +282,7 @@ class SampleStage(ShardStage):
         load_model = previous._needs.load_model
         if not (await load_model(self.model) if load_model else previous.model == self.model):
             return False
-        previous.lend(self)
+        previous.share_with(self)
         return True
 
     async def sleep(self) -> bool:

@@ -150,8 +150,8 @@ class ScoreStage(ShardStage):
             other.pool,
         )
 
-    def lend(self, other: ScoreStage) -> None:
-        """Lend the reward."""
+    def share_with(self, other: ScoreStage) -> None:
+        """Share the reward."""
         other._reward, other._needs, other._judges = self._reward, self._needs, self._judges
         other._threads, other._turn = self._threads, self._turn
 

@@ -9,7 +9,7 @@ from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plans.evaluation import result_model
 from rayflow.pipeline.result import keeps_start, objection_to, refuse_unearned_run, result_note, result_run
-from rayflow.pipeline.run_dir import begun_configs
+from rayflow.pipeline.stored_config import begun_configs
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.storage.paths import as_place
 

@@ -27,9 +27,9 @@ from rayflow.pipeline.result import result_run
 from rayflow.pipeline.reuse import Shelf
 from rayflow.pipeline.rounds.configs import starting_at
 from rayflow.pipeline.rounds.history import read_history, round_folders
-from rayflow.pipeline.run_dir import stored_config
 from rayflow.pipeline.stages.drift import START_STAGES
 from rayflow.pipeline.stages.role import Role
+from rayflow.pipeline.stored_config import stored_config
 from rayflow.pipeline.token_count import computed_tokens
 from rayflow.pipeline.user_code.changes import CurrentCode
 from rayflow.pipeline.verdict.record import read_verdict

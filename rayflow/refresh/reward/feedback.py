@@ -27,9 +27,9 @@ from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.plans.reward import build_reward_plan
 from rayflow.pipeline.reward_job import held_out_accuracy, reward_jobs, stored_rows
-from rayflow.pipeline.run_dir import stored_config
 from rayflow.pipeline.stages.prompts import source_identity
 from rayflow.pipeline.stages.reward_model import JudgedRow, JudgeStage, PreferenceStage, judged_rows, pairs_of
+from rayflow.pipeline.stored_config import stored_config
 from rayflow.refresh.days import config_of_day, has_prompts, has_rows
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.reward import serving

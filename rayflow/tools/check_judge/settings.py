@@ -13,7 +13,7 @@ from rayflow.config.load import as_settings, load_options, schema_of
 from rayflow.core.options import Options, RewardOptions
 from rayflow.endpoints.options import Budget
 from rayflow.errors import ConfigError
-from rayflow.pipeline.run_dir import config_of
+from rayflow.pipeline.stored_config import config_of
 from rayflow.storage.paths import Place
 from rayflow.tools.try_reward.subject import reward_block
 

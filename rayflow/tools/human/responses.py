@@ -18,10 +18,10 @@ from rayflow.pipeline.plan import Plan, committed_stage
 from rayflow.pipeline.plans.stored import open_any, served_run
 from rayflow.pipeline.reward_job import held_out_accuracy
 from rayflow.pipeline.rounds.history import round_folders
-from rayflow.pipeline.run_dir import stored_config
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.evaluate import EvaluateStage, paired
 from rayflow.pipeline.stages.measure import answered_rows
+from rayflow.pipeline.stored_config import stored_config
 from rayflow.refresh.folder import RefreshFolder
 from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.report.compared import compared_stages

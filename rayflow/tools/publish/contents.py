@@ -29,7 +29,8 @@ from rayflow.pipeline.plans.stored import open_any, open_plan, served_run
 from rayflow.pipeline.prompt_format import FILE as PROMPT_FORMAT
 from rayflow.pipeline.result import keeps_start, objection_to, refuse_unearned, result_note, run_of_model
 from rayflow.pipeline.rounds.weights import stored_model
-from rayflow.pipeline.run_dir import first_round_config, run_name, stored_config
+from rayflow.pipeline.run_dir import run_name
+from rayflow.pipeline.stored_config import first_round_config, stored_config
 from rayflow.pipeline.tables import responses_are_given
 from rayflow.pipeline.trl_export import pair_schema, trl_rows
 from rayflow.refresh.commands import chosen_version

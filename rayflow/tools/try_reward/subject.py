@@ -12,7 +12,7 @@ from rayflow.config.load import load_options, schema_of
 from rayflow.core.options import KindOptions, MemberOptions, Options
 from rayflow.core.registry import load_object
 from rayflow.errors import ConfigError
-from rayflow.pipeline.run_dir import config_of
+from rayflow.pipeline.stored_config import config_of
 from rayflow.storage.paths import as_place
 
 

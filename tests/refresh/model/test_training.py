@@ -16,7 +16,7 @@ from rayflow.models.resolve import load_tokenizer
 from rayflow.pipeline.checks import capacity
 from rayflow.pipeline.checks.settings import unread_settings
 from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.run_dir import stored_config
+from rayflow.pipeline.stored_config import stored_config
 from rayflow.refresh import commands
 from rayflow.refresh.runs import train_config
 from rayflow.terminal.listener import printing_to

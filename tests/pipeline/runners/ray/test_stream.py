@@ -23,7 +23,7 @@ from rayflow.pipeline.stages.score import ScoreStage
 from rayflow.rewards.base import PointwiseOptions
 from tests.pipeline.conftest import NUM_PROMPTS, cheerful, config, prompt_file, settings  # noqa: F401
 from tests.pipeline.helpers import run_data, tables
-from tests.pipeline.test_guests import before_training, evaluated, go  # noqa: F401
+from tests.pipeline.test_attached_streams import before_training, evaluated, go  # noqa: F401
 from tests.pipeline.test_resample import RULE, WORDS, finish
 
 pytestmark = pytest.mark.usefixtures("ray_cluster")

@@ -77,21 +77,21 @@ def test_another_policy_has_an_engine_of_its_own(evaluated: dict, engines: list[
     assert engines == ["fake", "another"]
 
 
-def test_a_killed_stream_goes_on_with_what_its_guest_lacks(
+def test_a_killed_stream_goes_on_with_what_an_attached_one_lacks(
     evaluated: dict, engines: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     whole = before_training(RunConfig.model_validate({**evaluated, "name": "whole"}))
     go(whole)
     plan, real, done = before_training(RunConfig.model_validate(evaluated)), ShardWorker.run, []
 
-    async def killed_at_the_guests_second(self: ShardWorker, index: int) -> None:
+    async def killed_at_the_attached_ones_second(self: ShardWorker, index: int) -> None:
         if (self.stage.name, index) == ("eval-sample-sft", 1) and "killed" not in done:
             done.append("killed")
             raise KeyboardInterrupt
         await real(self, index)
         done.append((self.stage.name, index))
 
-    monkeypatch.setattr(ShardWorker, "run", killed_at_the_guests_second)
+    monkeypatch.setattr(ShardWorker, "run", killed_at_the_attached_ones_second)
     with pytest.raises(KeyboardInterrupt):
         go(plan)
     go(before_training(plan.config))
