@@ -37,8 +37,6 @@ API = """
 ```{eval-rst}
 .. automodule:: rayflow
    :members:
-   :exclude-members: refresh
-.. autofunction:: rayflow.refresh.api.refresh
 ```
 """
 

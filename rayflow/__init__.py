@@ -20,12 +20,8 @@ For example::
 
 __version__ = "0.8.0"
 
-from rayflow.api import Run, evaluate, open, rejection_sample, run, score, train_reward
+from rayflow.api import Run, evaluate, generate, open, refresh, rejection_sample, run, score, train_reward
 from rayflow.errors import RayflowError
-from rayflow.generation.api import generate
-
-# The function hides the package of its name, whose modules are imported as `from rayflow.refresh.history import ...`.
-from rayflow.refresh.api import refresh
 from rayflow.submission import SubmittedJob, submit
 
 __all__ = [

@@ -10,6 +10,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from datetime import date as Date
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from numpy.typing import ArrayLike
 
     from rayflow.config import JobConfig
+    from rayflow.refresh.history import Entry
 
 _Config = TypeVar("_Config", bound="JobConfig")
 Overrides = Mapping[str, Any] | Sequence[str]
@@ -147,6 +149,85 @@ def train_reward(
         settings = _settings(config, overrides, RewardConfig)
         job.run_other(settings, force, dry_run, retry_failed)
         return Run(settings.root)
+
+
+def generate(
+    source: str | os.PathLike[str] | Place,
+    data: str | os.PathLike[str],
+    output: str | os.PathLike[str],
+    overrides: Overrides = (),
+    *,
+    retry_failed: bool = False,
+    quiet: bool = False,
+) -> Place:
+    """Add a model's response to every row of a table. Call it again to resume.
+
+    Args:
+        source: a run directory (or a `Run`), a nightly table, or any model.
+        data: the table, in any format that a run reads.
+        output: a .csv, .jsonl, .parquet or .xlsx file.
+        overrides: settings to change, such as {"sample.max_tokens": 64}.
+        retry_failed, quiet: as for `rayflow.run`.
+
+    Returns:
+        The file.
+
+    Raises:
+        RayflowError: as `rayflow.run`.
+    """
+    from rayflow.config.load import as_overrides
+    from rayflow.generation.run import run_generation
+    from rayflow.generation.settings import generation_config
+
+    name = os.fspath(source) if isinstance(source, Run) else str(source)
+    with _working(quiet):
+        config = generation_config(name, str(data), str(output), as_overrides(overrides))
+        run_generation(config, retry_failed=retry_failed)
+        return typed_place(config.output)
+
+
+def refresh(
+    config: str | os.PathLike[str] | Mapping[str, Any],
+    overrides: Overrides = (),
+    *,
+    date: str | Date | None = None,
+    retry_failed: bool = False,
+    recompute: bool = False,
+    dry_run: bool = False,
+    quiet: bool = False,
+) -> Entry:
+    """Run one night, as `rayflow refresh` does. Call it again to resume; a finished day returns at once.
+
+    Args:
+        config: a YAML file, or its settings as a dictionary.
+        overrides: settings to change, by their dotted paths.
+        date: the day; None is today in UTC.
+        retry_failed: compute the failed prompts again although the day is done.
+        recompute: compute the day's rows again although it is done.
+        dry_run: check the settings and print the plan, start nothing.
+        quiet: print nothing.
+
+    Returns:
+        The night's entry in the table's history, with its `status` and `reasons`. A version or a model that was held
+        back is a result with `exit_code` 3, not an error.
+
+    Raises:
+        BusyError: another refresh is running on the table.
+        RayflowError: the night failed. The failure is in the history, and finished work is kept.
+    """
+    from rayflow.config.load import as_overrides, load_config, load_options, plain
+    from rayflow.config.refresh import RefreshConfig
+    from rayflow.refresh.night import run_night
+
+    with _working(quiet):
+        if isinstance(config, Mapping):
+            settings = load_options(
+                plain(config), as_overrides(overrides), RefreshConfig, "The configuration"
+            )
+        else:
+            settings = load_config(typed_place(config), as_overrides(overrides), RefreshConfig)
+        day = date.strftime("%Y-%m-%d") if isinstance(date, Date) else date
+        return run_night(settings, day, dry_run=dry_run, retry_failed=retry_failed, recompute=recompute)
 
 
 def open(folder: str | os.PathLike[str] | Place) -> Run:
