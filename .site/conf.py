@@ -8,23 +8,23 @@ from typing import Any
 ROOT = Path(__file__).parents[1]
 NAVIGATION = {
     "Guides": "jobs/guides/table jobs/guides/reward jobs/guides/nights jobs/guides/ratings",
-    "Start": """rayflow/ARCHITECTURE jobs/README rayflow/starts/README jobs/choosing rayflow/generation/README
+    "Start": """rayflow/ARCHITECTURE jobs/README rayflow/starts/README jobs/choosing rayflow/workflows/generation/README
         jobs/serving jobs/from_trl_and_verl rayflow/pipeline/TROUBLESHOOTING""",
     "Bring data and a model": """rayflow/sources/README rayflow/sources/given rayflow/models/README
         rayflow/models/chat/README rayflow/engines/README rayflow/endpoints/README""",
     "Score responses": """rayflow/rewards/README rayflow/rewards/verifiers/README rayflow/rewards/verifiers/code
         rayflow/rewards/verifiers/constraints rayflow/rewards/verifiers/tool_call rayflow/rewards/judge/README
-        rayflow/tools/check_judge/README rayflow/rewards/feedback rayflow/rewards/guards
+        rayflow/workflows/check_judge/README rayflow/rewards/feedback rayflow/rewards/guards
         rayflow/rewards/by_task rayflow/rewards/chain""",
     "Train": """rayflow/training/search rayflow/selection/README rayflow/losses/README rayflow/losses/custom
         rayflow/training/README rayflow/training/lora rayflow/training/memory rayflow/training/passes
-        rayflow/training/saved_models rayflow/pipeline/rounds/README""",
+        rayflow/training/saved_models rayflow/rounds/README""",
     "Inspect a result": """rayflow/pipeline/README rayflow/viewer/README rayflow/evaluation/README
         rayflow/study/README""",
-    "Scale": """cluster/README cluster/gpus rayflow/pipeline/CAPACITY rayflow/pipeline/resident_workers
+    "Scale": """cluster/README cluster/gpus rayflow/pipeline/CAPACITY rayflow/pipeline/executors
         cluster/submit cluster/kubernetes cluster/images cluster/slurm cluster/monitoring cluster/security
         rayflow/storage/README""",
-    "Run every night": """rayflow/refresh/README rayflow/refresh/data rayflow/refresh/continual
+    "Run every night": """rayflow/workflows/refresh/README rayflow/workflows/refresh/data rayflow/workflows/refresh/continual
         rayflow/schedule/README rayflow/notifications/README""",
     "Reference": """rayflow/config/README rayflow/config/REFERENCE rayflow/python rayflow/PLUGINS
         rayflow/UPGRADING""",

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from numpy.typing import ArrayLike
 
     from rayflow.config import JobConfig
-    from rayflow.refresh.history import Entry
+    from rayflow.workflows.refresh.history import Entry
 
 _Config = TypeVar("_Config", bound="JobConfig")
 Overrides = Mapping[str, Any] | Sequence[str]
@@ -67,9 +67,9 @@ def run(
             (see the setting `on_code_change`), or another process is using it.
         RayflowError: any other reason to stop, such as rows that fail too often. Finished work is kept.
     """
-    from rayflow import job
     from rayflow.config import RunConfig
-    from rayflow.pipeline.result import keeps_start, result_run
+    from rayflow.results.result import keeps_start, result_run
+    from rayflow.workflows import job
 
     with _working(quiet):
         settings = _settings(config, overrides, RunConfig)
@@ -101,12 +101,12 @@ def evaluate(
     Raises:
         RayflowError: as `run`.
     """
-    from rayflow import job
     from rayflow.config import RunConfig, schema_of
     from rayflow.config.evaluate import EvaluateConfig
     from rayflow.config.load import as_overrides
     from rayflow.errors import ConfigError
-    from rayflow.pipeline.plans.evaluation import evaluation_config
+    from rayflow.plans.evaluation import evaluation_config
+    from rayflow.workflows import job
 
     with _working(quiet):
         if isinstance(config, Mapping):
@@ -142,8 +142,8 @@ def train_reward(
     Raises:
         RayflowError: as `run`.
     """
-    from rayflow import job
     from rayflow.config.reward import RewardConfig
+    from rayflow.workflows import job
 
     with _working(quiet):
         settings = _settings(config, overrides, RewardConfig)
@@ -176,8 +176,8 @@ def generate(
         RayflowError: as `rayflow.run`.
     """
     from rayflow.config.load import as_overrides
-    from rayflow.generation.run import run_generation
-    from rayflow.generation.settings import generation_config
+    from rayflow.workflows.generation.run import run_generation
+    from rayflow.workflows.generation.settings import generation_config
 
     name = os.fspath(source) if isinstance(source, Run) else str(source)
     with _working(quiet):
@@ -217,7 +217,7 @@ def refresh(
     """
     from rayflow.config.load import as_overrides, load_config, load_options, plain
     from rayflow.config.refresh import RefreshConfig
-    from rayflow.refresh.night import run_night
+    from rayflow.workflows.refresh.night import run_night
 
     with _working(quiet):
         if isinstance(config, Mapping):
@@ -240,7 +240,7 @@ def open(folder: str | os.PathLike[str] | Place) -> Run:
     Raises:
         ArtifactError: not a run directory.
     """
-    from rayflow.pipeline.plans.stored import open_plan, served_run
+    from rayflow.plans.stored import open_plan, served_run
 
     place = served_run(typed_place(folder))
     open_plan(place)
@@ -271,10 +271,10 @@ class Run:
         """
         from rayflow.errors import ArtifactError
         from rayflow.models.resolve import fetched
-        from rayflow.pipeline.plans.evaluation import result_model
-        from rayflow.pipeline.plans.stored import open_any
-        from rayflow.pipeline.result import keeps_start
-        from rayflow.pipeline.rounds.weights import stored_model
+        from rayflow.plans.evaluation import result_model
+        from rayflow.plans.stored import open_any
+        from rayflow.results.result import keeps_start
+        from rayflow.rounds.weights import stored_model
 
         if keeps_start(self.folder):
             return Path(fetched(result_model(self.folder)))
@@ -306,9 +306,9 @@ class Run:
         return local(self._page())
 
     def _page(self) -> Place:
-        from rayflow import job
-        from rayflow.pipeline.rounds.history import read_history
         from rayflow.report.rounds import write_rounds_report
+        from rayflow.rounds.history import read_history
+        from rayflow.workflows import job
 
         if read_history(self.folder) is not None:
             return write_rounds_report(self.folder)[0]
@@ -385,9 +385,9 @@ class Run:
         Raises:
             ArtifactError, ConfigError: as `pairs` and `candidates`, at once.
         """
-        from rayflow.pipeline.plans.stored import open_plan
-        from rayflow.pipeline.tables import read_tables
-        from rayflow.pipeline.unfinished_tables import stored_so_far
+        from rayflow.plans.stored import open_plan
+        from rayflow.results.tables import read_tables
+        from rayflow.results.unfinished_tables import stored_so_far
 
         return read_tables(stored_so_far(open_plan(self.folder), table), table, columns)
 
@@ -417,8 +417,8 @@ class Run:
             ArtifactError: the scores are not finished, or the new run's directory holds another selection.
             ConfigError: a setting does not fit, or would change the sampling or the scores.
         """
-        from rayflow import job
         from rayflow.config.load import as_overrides
+        from rayflow.workflows import job
 
         given = {"select.beta": beta, "select.num_accepted": num_accepted, "pair.kind": pairing}
         changes = as_overrides({key: value for key, value in given.items() if value is not None})
@@ -506,7 +506,7 @@ def _settings(
     config: str | os.PathLike[str] | Place | Mapping[str, Any], overrides: Overrides, schema: type[_Config]
 ) -> _Config:
     from rayflow.config.load import as_overrides, load_options, plain
-    from rayflow.pipeline.stored_config import config_of
+    from rayflow.results.stored_config import config_of
 
     if isinstance(config, Mapping):
         return load_options(plain(config), as_overrides(overrides), schema, "The configuration")

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from rayflow.config import RunConfig, load_config
-from rayflow.pipeline.stored_config import stored_config
+from rayflow.results.stored_config import stored_config
 from rayflow.runtime.native_libs import is_installed
 
 CONFIG = Path("jobs/configs/demo-rounds.yaml")

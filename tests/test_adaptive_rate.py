@@ -5,10 +5,10 @@ import pytest
 import rayflow
 from rayflow.config import load_config, override
 from rayflow.migrate.defaults import kept_settings
-from rayflow.pipeline.rounds.configs import round_config
+from rayflow.rounds.configs import round_config
 from rayflow.training.metrics import PEAK_RATE, TARGET_KL, TASK_KL, read_metrics
-from tests.pipeline.rounds.scripted import scripted_job
-from tests.pipeline.rounds.simulation import config_of
+from tests.rounds.scripted import scripted_job
+from tests.rounds.simulation import config_of
 
 TEACHER = {"sample.model": "teacher"}
 

@@ -50,7 +50,7 @@ def test_no_module_takes_the_name_of_a_function() -> None:
     assert modules & set(rayflow.__all__) == {
         "refresh"
     }  # that package is imported before the function is set
-    importlib.import_module("rayflow.refresh.report.page")
+    importlib.import_module("rayflow.workflows.refresh.pages.page")
     assert inspect.isfunction(rayflow.refresh)
 
 

@@ -11,7 +11,7 @@ from rayflow.cli.app import app
 from rayflow.config import RunConfig, load_config, override
 from rayflow.errors import ConfigError
 from rayflow.losses.sigmoid_norm import SigmoidNorm
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.study.configs import load_study
 from tests.readme import ROOT
 

@@ -13,9 +13,9 @@ from rayflow.config.interpret import interpret
 from rayflow.config.load import as_overrides, load_options, overridden, plain, read_settings
 from rayflow.errors import ConfigError
 from rayflow.migrate.defaults import kept_settings
-from rayflow.pipeline.plans.evaluation import evaluation_config
 from rayflow.pipeline.run_dir import store_config
-from rayflow.pipeline.stored_config import keep_defaults, stored_config
+from rayflow.plans.evaluation import evaluation_config
+from rayflow.results.stored_config import keep_defaults, stored_config
 from tests.test_config import MINIMAL, file  # noqa: F401
 
 

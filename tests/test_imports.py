@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -37,14 +38,13 @@ LAYERS: tuple[set[str], ...] = (
     {"migrate"},
     {"schedule"},
     {"pipeline"},
+    {"plans", "rounds", "results"},
     {"quickstart", "starts"},
     {"report"},
-    {"rounds"},
-    {"job"},
+    {"workflows"},
+    {"human", "publish"},
     {"terminal"},
     {"api"},
-    {"refresh"},
-    {"tools", "generation"},
     {"viewer"},
     {"study"},
     {"cluster"},
@@ -70,7 +70,7 @@ ONLY_IN = {
     "wandb": ["tracking/wandb.py"],
     "trackio": ["tracking/trackio.py"],
     "tensorboardX": ["tracking/tensorboard.py"],
-    "deltalake": ["refresh/table/delta.py", "sources/files/delta.py"],
+    "deltalake": ["workflows/refresh/table/delta.py", "sources/files/delta.py"],
     "obstore": [
         "storage/bucket/client.py",
         "storage/bucket/credentials.py",
@@ -91,8 +91,8 @@ MAY_PRINT = {
     "notifications",
     "demo_tickets",
 }
-# This code also runs in workers. They have no listeners, and their standard streams reach the driver.
-IN_WORKERS = ("runtime/", "storage/", "pipeline/stages/validation.py")
+# The only way from a worker to the terminal, which has no listeners there; and a program that answers on its output.
+STANDARD_STREAMS = ["runtime/sandbox/probe.py", "runtime/stderr.py", "runtime/waiting.py"]
 # Manifests are text: they know what a cluster is made from, not what runs on it.
 MANIFESTS = (
     "cluster/sizing.py",
@@ -222,9 +222,7 @@ def test_no_modules_import_each_other_in_a_circle():
 
 
 def test_logic_emits_events_and_does_not_print() -> None:
-    logic = [
-        path for path in SOURCES if room(path) not in MAY_PRINT and not path.startswith("refresh/report/")
-    ]
+    logic = [path for path in SOURCES if room(path) not in MAY_PRINT]
     assert "pipeline/execute.py" in logic
     # `rich.markup` only escapes text.
     with_console = {
@@ -233,13 +231,20 @@ def test_logic_emits_events_and_does_not_print() -> None:
         if any(name.startswith("rich.") and not name.startswith("rich.markup") for name in imports_of(path))
     }
     assert with_console == set()
-    with_print = [path for path in logic if calls_print(path)]
-    assert [path for path in with_print if not path.startswith(IN_WORKERS)] == []
+    assert [path for path in logic if calls_print(path)] == STANDARD_STREAMS
 
 
 def calls_print(path: str) -> bool:
     nodes = ast.walk(ast.parse((ROOT / path).read_text(encoding="utf-8")))
     return any(isinstance(node, ast.Name) and node.id == "print" for node in nodes)
+
+
+def test_the_pipeline_asks_for_no_kind_of_job() -> None:
+    asks = re.compile(r"isinstance\([^)]*\b(Run|Reward|Evaluate|Generate|Refresh|Study)Config\b|\bkind_of\(")
+    texts = {path: (ROOT / path).read_text(encoding="utf-8") for path in SOURCES}
+    assert {room(path) for path, text in texts.items() if asks.search(text)} & {"pipeline", "workflows"} == {
+        "workflows"
+    }
 
 
 def test_core_stays_small():
@@ -276,8 +281,8 @@ def modules(*rooms: str) -> list[str]:
         ("selection", "pairing", "rewards", "sources", "judges", "endpoints", "notifications"),
         ("schedule",),
         ("cluster",),
-        ("pipeline", "report", "job", "api"),
-        ("refresh", "tools", "viewer", "study", "submission", "cli"),
+        ("pipeline", "plans", "rounds", "results", "report", "api"),
+        ("workflows", "human", "publish", "viewer", "study", "submission", "cli"),
     ],
     ids="-".join,
 )
@@ -299,10 +304,12 @@ def test_no_report_decides_and_no_decision_reads_a_report() -> None:
     assert {path.split("/")[0] for path in SOURCES if imports_of(path) & deciding} == {"pipeline"}
     readers = (
         "pipeline/verdict/",
-        "pipeline/result.py",
-        "pipeline/rounds/decisions.py",
-        "refresh/model/gate.py",
+        "results/result.py",
+        "results/verdict.py",
+        "rounds/decisions.py",
+        "workflows/refresh/model/gate.py",
     )
+    assert all((ROOT / each).exists() for each in readers)
     for path in (path for path in SOURCES if path.startswith(readers)):
         assert "summary.json" not in (ROOT / path).read_text(encoding="utf-8"), path
         assert not any(name.startswith("rayflow.report") for name in imports_of(path)), path

@@ -14,7 +14,7 @@ import yaml
 import rayflow
 from rayflow.config import RunConfig
 from rayflow.config.reference.json_schema import json_schema
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.training import metrics
 from tests.readme import GUIDES, ROOT, block
 from tests.test_readme import plugins  # noqa: F401

@@ -20,7 +20,7 @@ from rayflow.core.registry import FAMILIES
 from rayflow.core.rows import Example
 from rayflow.errors import ConfigError
 from rayflow.pipeline.placement import place
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.sources.read import read
 from tests.pipeline.helpers import run_data, tables
 from tests.readme import BLOCKS, GUIDES, ROOT, TEXT, block

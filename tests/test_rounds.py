@@ -11,16 +11,16 @@ from safetensors.torch import load_file
 from typer.testing import CliRunner
 
 import rayflow
-from rayflow import rounds
 from rayflow.cli.app import app
 from rayflow.config import load_config
 from rayflow.errors import ArtifactError, BudgetError, ConfigError, StageError
-from rayflow.pipeline.rounds import budget, weights
-from rayflow.pipeline.rounds.history import History, read_history
-from rayflow.pipeline.status import read_status
-from rayflow.rounds import RoundLoop
+from rayflow.results.status import read_status
+from rayflow.rounds import budget, weights
+from rayflow.rounds.history import History, read_history
 from rayflow.storage.artifact import Artifact
-from tests.pipeline.rounds.scripted import is_kind, reward, scripted_job, write_tickets
+from rayflow.workflows import rounds
+from rayflow.workflows.rounds import RoundLoop
+from tests.rounds.scripted import is_kind, reward, scripted_job, write_tickets
 
 pytestmark = pytest.mark.long
 PAIRS = {"select": {"kind": "all"}, "pair": {"kind": "right_wrong"}, "reference": {"precision": "float32"}}
@@ -248,7 +248,7 @@ def test_learning_rate_auto_trains_once_unless_a_search_is_asked_for(job):
 
 
 def test_a_pairwise_reward_compares_rounds_too(job):
-    settings = job(0.2, 0.9, 0.3) | {"reward": "tests.pipeline.rounds.scripted:Ranker"}
+    settings = job(0.2, 0.9, 0.3) | {"reward": "tests.rounds.scripted:Ranker"}
     summary = rayflow.run(settings, {"rounds.patience": 1}, quiet=True).summary
     assert summary["best_round"] == 1 and summary["rounds"][1]["result"]["harm"]
 

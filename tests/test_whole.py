@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.core.events import Event, listening
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.progress.events import OptimizerStep, StageFinished
 from rayflow.pipeline.runners.local import LocalRunner
+from rayflow.plans.run import build_run_plan
+from rayflow.workflows import job
 from tests.pipeline.helpers import tables
 
 REWARD = {"kind": "rule", "function": "tests.pipeline.conftest:cheerful"}

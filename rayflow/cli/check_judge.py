@@ -51,8 +51,8 @@ def check_judge(
     --set takes reward.NAME, side_by_side.NAME, data.NAME and budget.NAME. Run it again to resume. Exits with 1 if no
     pair gets a verdict.
     """
-    from rayflow.tools.check_judge import command
-    from rayflow.tools.check_judge.settings import load_settings
+    from rayflow.workflows.check_judge import command
+    from rayflow.workflows.check_judge.settings import load_settings
 
     with json_stdout(as_json) as emit:
         settings = load_settings(

@@ -56,10 +56,10 @@ def evaluate(
 
     For a run's YAML configuration, this is `rayflow run --only evaluate`. Run it again to resume.
     """
-    from rayflow import job
     from rayflow.config import RunConfig, load_config, schema_of
-    from rayflow.pipeline.plans.evaluation import evaluation_config
-    from rayflow.pipeline.result import result_note
+    from rayflow.plans.evaluation import evaluation_config
+    from rayflow.results.result import result_note
+    from rayflow.workflows import job
 
     with job_command("evaluate", config_or_run, set_, dry_run, as_json):
         if not config_or_run.is_dir() and schema_of(config_or_run) is RunConfig:
@@ -99,9 +99,9 @@ def export(
 ) -> None:
     """Write a rating page for the browser, a CSV for crowdsourcing platforms, and the key that unblinds them."""
     from rayflow.errors import DataError
+    from rayflow.human.tasks import KEY, RATERS, export_human
+    from rayflow.report.human import INSTRUCTIONS
     from rayflow.storage.encoding import read_text
-    from rayflow.tools.human.page import INSTRUCTIONS
-    from rayflow.tools.human.tasks import KEY, RATERS, export_human
 
     try:
         text = read_text(instructions).strip() if instructions else INSTRUCTIONS
@@ -133,6 +133,6 @@ def import_(
     ] = None,
 ) -> None:
     """Aggregate the ratings, compare the reward with them, and write them as preference pairs."""
-    from rayflow.tools.human.answers import import_human
+    from rayflow.human.answers import import_human
 
     import_human(folder, answers or [])

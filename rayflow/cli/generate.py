@@ -33,9 +33,9 @@ def generate(
 
     It uses the training's template and system message, and greedy decoding. Run it again to resume.
     """
-    from rayflow.generation.run import run_generation
-    from rayflow.generation.settings import generation_config
     from rayflow.storage.files import replacing
+    from rayflow.workflows.generation.run import run_generation
+    from rayflow.workflows.generation.settings import generation_config
 
     config = generation_config(source, data, output, set_ or [])
     if save_config is None:

@@ -305,7 +305,7 @@ def _show_package(submission: Submission, address: str | None, quiet: bool) -> d
 
 
 def _list_runs(runs_dir: Place, as_json: bool) -> None:
-    from rayflow.pipeline.run_list import stored_runs
+    from rayflow.results.run_list import stored_runs
 
     found = stored_runs(runs_dir)
     if as_json:

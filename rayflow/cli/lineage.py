@@ -33,9 +33,9 @@ def lineage(
 ) -> None:
     """Show where a row came from: its policy, reward, seed and settings, with log-probabilities and rewards."""
     from rayflow.errors import ConfigError
-    from rayflow.refresh.folder import RefreshFolder
-    from rayflow.tools.lineage import trace
-    from rayflow.tools.table_lineage import trace_row
+    from rayflow.results.lineage import trace
+    from rayflow.workflows.refresh.folder import RefreshFolder
+    from rayflow.workflows.refresh.lineage import trace_row
 
     if RefreshFolder.is_one(folder):
         found = trace_row(folder, version, row)

@@ -16,8 +16,8 @@ from rayflow.core.events import emit_all
 from rayflow.core.formatting import verbatim
 
 if TYPE_CHECKING:
-    from rayflow.tools.doctor import Finding
-    from rayflow.tools.verify import StageFinding
+    from rayflow.results.verify import StageFinding
+    from rayflow.runtime.doctor import Finding
 
 
 _MARKS = {"ok": "[green]ok     [/]", "warning": "[yellow]warning[/]", "error": "[bold red]error  [/]"}
@@ -68,7 +68,7 @@ def data(
 
 def report(run_folder: RunFolder) -> None:
     """Regenerate report.html and summary.json from the run's outputs so far."""
-    from rayflow import job
+    from rayflow.workflows import job
 
     job.write_report(run_folder)
 
@@ -101,7 +101,7 @@ def diagnose(
     Loads no model. For a verifier, it shows pass@k and the gain from more candidates. With `by_task`, it shows each
     task separately.
     """
-    from rayflow.tools.diagnose.command import diagnose
+    from rayflow.report.diagnose.command import diagnose
 
     with console.status("Reading the scores"):
         findings = diagnose(run_folder, beta or (), num_accepted, kl_budget, output)
@@ -115,7 +115,7 @@ def show(config: Subject, set_: Overrides = None) -> None:
     """
     from rayflow.config import load_config, schema_of
     from rayflow.config.study import StudyConfig
-    from rayflow.pipeline.stored_config import job_of, stored_config
+    from rayflow.results.stored_config import job_of, stored_config
 
     overrides = set_ or []
     if config.is_dir():
@@ -145,7 +145,7 @@ def doctor(
 
     Exits with 1 if it finds an error.
     """
-    from rayflow.tools.doctor import Installed, check_machine, check_packages
+    from rayflow.runtime.doctor import Installed, check_machine, check_packages
 
     found = [*check_machine(), *check_packages(Installed.here())]
     if address:
@@ -166,7 +166,7 @@ def _cluster(address: str) -> list[Finding]:
     from rayflow.cluster.job_server import JobServer
     from rayflow.errors import JobError
     from rayflow.pipeline.runners.ray.auth import warnings_for
-    from rayflow.tools.doctor import Finding
+    from rayflow.runtime.doctor import Finding
 
     try:
         server = JobServer(address)
@@ -191,11 +191,11 @@ def verify(
 
     Exits with 1 if an output is corrupt or missing, unless --repair is given.
     """
-    from rayflow.pipeline.plans.stored import open_any
-    from rayflow.pipeline.rounds.history import read_history, round_folders
-    from rayflow.pipeline.stored_config import job_of
-    from rayflow.tools.verify import repair as repair_
-    from rayflow.tools.verify import verify
+    from rayflow.plans.stored import open_any
+    from rayflow.results.stored_config import job_of
+    from rayflow.results.verify import repair as repair_
+    from rayflow.results.verify import verify
+    from rayflow.rounds.history import read_history, round_folders
 
     rounds = [run for run in round_folders(run_folder) if (run / "config.yaml").exists()]
     read_history(run_folder)  # raises if that is corrupt

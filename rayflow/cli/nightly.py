@@ -293,10 +293,10 @@ def catch_up(
     stops the command immediately.
     """
     from rayflow.config.notify import read_notify
-    from rayflow.refresh.folder import RefreshFolder
-    from rayflow.refresh.missed_days import days_to_run
     from rayflow.schedule.commands import refresh_days
     from rayflow.schedule.times import Times
+    from rayflow.workflows.refresh.folder import RefreshFolder
+    from rayflow.workflows.refresh.missed_days import days_to_run
 
     times, now = (
         Times(cron, timezone),

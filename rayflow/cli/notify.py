@@ -31,7 +31,7 @@ def test(config: Target, set_: Overrides = None, as_json: AsJson = False) -> Non
 
     from rayflow.notifications.event import Event
     from rayflow.notifications.notifier import send
-    from rayflow.tools.watchdog import watched_job
+    from rayflow.workflows.watchdog import watched_job
 
     with json_stdout(as_json) as emit:
         job = watched_job(config, set_)
@@ -64,7 +64,7 @@ def check(
 
     For cron and monitoring. Recipients get one "overdue" event per finding. Exit codes: 0 nothing found; 5 overdue.
     """
-    from rayflow.tools import watchdog
+    from rayflow.workflows import watchdog
 
     with json_stdout(as_json) as emit:
         state, findings = watchdog.check(watchdog.watched_job(config, set_), max_age_hours)
@@ -85,7 +85,7 @@ def log(
 ) -> None:
     """List the events that were sent, and their delivery status."""
     from rayflow.notifications.log import NotificationLog
-    from rayflow.tools.watchdog import watched_job
+    from rayflow.workflows.watchdog import watched_job
 
     with json_stdout(as_json) as emit:
         entries = NotificationLog(watched_job(config, set_).directory).entries(last)

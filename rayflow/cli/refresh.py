@@ -53,8 +53,8 @@ def refresh(
     from rayflow.config import load_config
     from rayflow.config.notify import load_errors_announced
     from rayflow.config.refresh import RefreshConfig
-    from rayflow.refresh.history import Entry
-    from rayflow.refresh.night import Night
+    from rayflow.workflows.refresh.history import Entry
+    from rayflow.workflows.refresh.night import Night
 
     with json_stdout(as_json) as emit, load_errors_announced(config, set_, "refresh", dry_run):
         try:
@@ -150,11 +150,11 @@ def table(
         raise ConfigError("--column and --yes go with --delete.")
     if version is not None and delete is not None:
         raise ConfigError("--delete erases rows from all versions: remove --version.")
-    from rayflow.refresh import commands, operations
-    from rayflow.refresh.deletion import RowFilter
-    from rayflow.refresh.folder import RefreshFolder
-    from rayflow.refresh.model.serving import required_pointer
-    from rayflow.refresh.report.terminal import print_nights
+    from rayflow.cli.night_table import print_nights
+    from rayflow.workflows.refresh import commands, operations
+    from rayflow.workflows.refresh.deletion import RowFilter
+    from rayflow.workflows.refresh.folder import RefreshFolder
+    from rayflow.workflows.refresh.model.serving import required_pointer
 
     with json_stdout(as_json) as emit:
         if not action and as_json:
@@ -176,7 +176,7 @@ def table(
 
 
 def _operate(action: str, folder: Place, version: int | None, deploys: bool) -> dict[str, Any]:
-    from rayflow.refresh import operations
+    from rayflow.workflows.refresh import operations
 
     if action == "--deploy":
         return operations.deploy_model(folder).to_dict()

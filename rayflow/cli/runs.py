@@ -70,9 +70,9 @@ def train_reward(
 
     Run it again to resume.
     """
-    from rayflow import job
     from rayflow.config.reward import RewardConfig
-    from rayflow.pipeline.stored_config import config_of
+    from rayflow.results.stored_config import config_of
+    from rayflow.workflows import job
 
     with job_command("train-reward", config, set_, dry_run, as_json):
         settings = config_of(config, set_ or (), RewardConfig)
@@ -114,7 +114,7 @@ def export(
     output: Annotated[Any, PlaceOption(metavar="FILE", help="A .jsonl or .parquet file.")] = None,
 ) -> None:
     """Export the preference pairs, for TRL and other trainers."""
-    from rayflow.tools.export import export
+    from rayflow.publish.export import export
 
     export(run_folder, format, output)
 
@@ -141,7 +141,7 @@ def merge(
     ] = 0.1,
 ) -> None:
     """Merge a run's LoRA adapter into its base model, and report how much of the update is lost to rounding."""
-    from rayflow.tools.merge import merge
+    from rayflow.publish.merge import merge
 
     merge(run_folder, output, dtype, tolerance)
 
@@ -188,7 +188,7 @@ def publish(
 
     The upload is one commit, with a card. The repository is private by default.
     """
-    from rayflow.tools.publish.contents import Wishes
-    from rayflow.tools.publish.send import publish
+    from rayflow.publish.contents import Wishes
+    from rayflow.publish.send import publish
 
     publish(folder, repo, Wishes(preferences, version, license, base_model, model), public, dry_run)

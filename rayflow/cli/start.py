@@ -60,8 +60,8 @@ def quickstart(
 
     Downloads both models from the Hub (360 MB), and writes to runs/quickstart. Run it again to resume.
     """
-    from rayflow import job
     from rayflow.quickstart import quickstart_config
+    from rayflow.workflows import job
 
     config = quickstart_config(set_ or (), verifier)
     with printing_to(console, by_part=True):

@@ -14,7 +14,7 @@ from rayflow.errors import JobError, RayflowError
 
 if TYPE_CHECKING:
     from rayflow.cluster.job_server import Job, JobServer
-    from rayflow.pipeline.status import Status
+    from rayflow.results.status import Status
     from rayflow.storage.paths import Place
 
 Target = Annotated[
@@ -64,7 +64,7 @@ def _report(target: str, address: str | None) -> Report:
 
 
 def _of_directory(directory: str) -> Report:
-    from rayflow.pipeline.status import read_status
+    from rayflow.results.status import read_status
     from rayflow.storage.owner import is_table
     from rayflow.storage.paths import as_place
 
@@ -83,9 +83,9 @@ def _of_directory(directory: str) -> Report:
 
 def _with_last_night(root: Place, data: dict[str, Any], lines: list[str]) -> Report:
     """Locks and stages do not show a night that was held back, or one that failed before it took the lock."""
-    from rayflow.refresh import history
-    from rayflow.refresh.folder import RefreshFolder
-    from rayflow.refresh.report.text import headline, last_night, reasons_of
+    from rayflow.workflows.refresh import history
+    from rayflow.workflows.refresh.folder import RefreshFolder
+    from rayflow.workflows.refresh.text import headline, last_night, reasons_of
 
     night = last_night(history.entries(RefreshFolder(root), _RECENT_ENTRIES))
     if night is None:
@@ -112,7 +112,7 @@ def _of_job(server: JobServer, job: Job) -> Report:
 def _progress_of(server: JobServer, job: Job) -> Status:
     """From the run's directory where this machine sees the job at work in it; else from the job's output."""
     from rayflow.pipeline.progress.status_log import read_log
-    from rayflow.pipeline.status import Status, read_status
+    from rayflow.results.status import Status, read_status
 
     if job.root and not job.finished:
         try:

@@ -36,11 +36,11 @@ def run(
     config: StudyConfig, set_: Overrides = None, dry_run: DryRun = False, as_json: AsJson = False
 ) -> None:
     """Run or resume a study: preference data, the proxy reward model, shared samples, then every method."""
-    from rayflow.job import announced_job, completed
     from rayflow.study.configs import load_study
     from rayflow.study.page import collect, write
     from rayflow.study.run_study import StudyRun
     from rayflow.study.run_study import dry_run as only_check
+    from rayflow.workflows.job import announced_job, completed
 
     with job_command("study run", config, set_, dry_run, as_json):
         study = load_study(config, set_ or [])

@@ -52,9 +52,9 @@ def try_reward(
     Also measures the time per prompt. With a data file, --set takes reward.NAME and data.NAME, such as
     data.split=test. Exits with 1 if it finds a problem.
     """
-    from rayflow.tools.try_reward.output import as_dict, trial_findings
-    from rayflow.tools.try_reward.subject import load_subject
-    from rayflow.tools.try_reward.trial import run_trial
+    from rayflow.workflows.try_reward.output import as_dict, trial_findings
+    from rayflow.workflows.try_reward.subject import load_subject
+    from rayflow.workflows.try_reward.trial import run_trial
 
     with json_stdout(as_json) as print_json:
         subject = load_subject(path, reward, set_ or [])

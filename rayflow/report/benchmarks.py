@@ -12,8 +12,8 @@ from rayflow.config.benchmarks import BenchmarkOptions
 from rayflow.core import formatting as words
 from rayflow.evaluation.benchmarks import Difference
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.benchmarks import result_name
 from rayflow.pipeline.stages.benchmark import BenchmarkResult, BenchmarkStage
+from rayflow.plans.benchmarks import result_name
 from rayflow.report.names import data_name, title_of
 from rayflow.report.page import Card, attributes
 from rayflow.rewards.verifiers.base import VerifierOptions

@@ -25,7 +25,6 @@ from rayflow.pipeline.stages.measure import (
     judge_verdicts,
     judged_rows,
 )
-from rayflow.pipeline.verdict.of_plan import verdict_of
 from rayflow.pipeline.verdict.record import StoredVerdict
 from rayflow.report.benchmarks import (
     BenchmarkSection,
@@ -55,6 +54,7 @@ from rayflow.report.win_rate import (
     thought_lengths,
     unstopped_note,
 )
+from rayflow.results.verdict import verdict_of
 from rayflow.storage.paths import Place
 
 if TYPE_CHECKING:

@@ -34,12 +34,12 @@ from rayflow.pipeline.prompt_format import (
     read_prompt_format,
     write_prompt_format,
 )
-from rayflow.pipeline.stored_config import first_round_config
 from rayflow.report.benchmarks import benchmark_sections, benchmarks_markdown
 from rayflow.report.job import committed
 from rayflow.report.markdown import escape_markdown
 from rayflow.report.names import data_name, model_name
 from rayflow.report.page import replace_file
+from rayflow.results.stored_config import first_round_config
 from rayflow.runtime.hidden_packages import broken_packages
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.paths import Place

@@ -7,12 +7,12 @@ import shlex
 from collections.abc import Iterator
 
 from rayflow.config import RunConfig
-from rayflow.pipeline.held_out_reading import is_of_table
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.result import has_earned_place, history_of_round, keeps_start, starting_model
-from rayflow.pipeline.verdict.advice import advice_on
 from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.report.model_card import serve_command, trained_model
+from rayflow.results.advice import advice_on
+from rayflow.results.held_out_reading import is_of_table
+from rayflow.results.result import has_earned_place, history_of_round, keeps_start, starting_model
 from rayflow.storage.paths import Place
 
 Line = tuple[str, str]

@@ -14,8 +14,6 @@ from rayflow.core.rows import Responses, Scores
 from rayflow.core.verdict_rules import Outcome
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import stored_stages
-from rayflow.pipeline.result import result_round
-from rayflow.pipeline.rounds.history import REWARD, SECONDS, START, History, Result, read_history, round_name
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.role import Purpose
 from rayflow.pipeline.stored_roles import read_roles
@@ -34,6 +32,8 @@ from rayflow.report.page import (
     strict,
 )
 from rayflow.report.verdict import missed_loss_sentence
+from rayflow.results.result import result_round
+from rayflow.rounds.history import REWARD, SECONDS, START, History, Result, read_history, round_name
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json
 from rayflow.storage.owner import owner_of

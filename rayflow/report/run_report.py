@@ -18,11 +18,7 @@ from rayflow.core.verdict_rules import Outcome
 from rayflow.evaluation.collapse import Collapse, collapse
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.result import has_earned_place, history_of_round
-from rayflow.pipeline.rounds.history import History, round_name
 from rayflow.pipeline.stages.measure import answered_rows
-from rayflow.pipeline.verdict.advice import advice_on
-from rayflow.pipeline.verdict.of_plan import verdict_of
 from rayflow.pipeline.verdict.record import StoredVerdict
 from rayflow.report.answers import AnswersSection, answers_section
 from rayflow.report.benchmarks import (
@@ -108,7 +104,11 @@ from rayflow.report.win_rate import (
     is_start,
     win_rate_card,
 )
+from rayflow.results.advice import advice_on
+from rayflow.results.result import has_earned_place, history_of_round
+from rayflow.results.verdict import verdict_of
 from rayflow.rewards.base import penalty_in
+from rayflow.rounds.history import History, round_name
 from rayflow.storage.paths import Place, as_place
 
 _COMPARED = (

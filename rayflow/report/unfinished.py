@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.progress.events import StageStatus
-from rayflow.pipeline.status import read_status
+from rayflow.results.status import read_status
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json
 from rayflow.storage.owner import owner_of

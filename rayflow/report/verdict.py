@@ -10,10 +10,10 @@ from rayflow.core.formatting import count, percent
 from rayflow.core.formatting import reward as reward_text
 from rayflow.core.verdict_rules import Outcome
 from rayflow.evaluation.win_rate import WinRate
-from rayflow.pipeline.verdict.advice import broken_sentence
 from rayflow.pipeline.verdict.record import Opinion, StoredVerdict
 from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
 from rayflow.report.page import Card, attributes, share_card
+from rayflow.results.advice import broken_sentence
 from rayflow.training.search import rate_text, unmeasured, unvalidated, winner
 
 _BETTER = "The trained model is better, and within its limits."

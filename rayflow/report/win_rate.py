@@ -15,12 +15,12 @@ from rayflow.core.schema import flat
 from rayflow.evaluation.win_rate import WinRate
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.result import history_of_round
 from rayflow.pipeline.stages.base import read_table
 from rayflow.report.charts import Figure
 from rayflow.report.histograms import Layer, Values, overlaid
 from rayflow.report.overlap import Overlap
 from rayflow.report.page import Card, share_card
+from rayflow.results.result import history_of_round
 from rayflow.storage.artifact import Artifact, each_shard
 
 LENGTH_WARNING = 0.2

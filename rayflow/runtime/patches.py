@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from rayflow.runtime.waiting import notify
+
 Function = Callable[..., Any]
 
 
@@ -21,7 +23,7 @@ def patched(target: str, wrap: Callable[[Function], Function], consequence: str)
     except (ImportError, AttributeError):
         original = None
     if original is None:
-        print(f"Warning: {misfit(target, consequence)}", flush=True)
+        notify(f"Warning: {misfit(target, consequence)}")
         yield
         return
     setattr(owner, name, wrap(original))

@@ -12,9 +12,9 @@ from rayflow.config.load import as_settings
 from rayflow.config.reward import RewardConfig
 from rayflow.config.study import StudyConfig
 from rayflow.errors import ConfigError
-from rayflow.pipeline.plans.evaluation import build_evaluation_plan
-from rayflow.pipeline.plans.reward import build_reward_plan
-from rayflow.pipeline.stored_config import kept_defaults
+from rayflow.plans.evaluation import build_evaluation_plan
+from rayflow.plans.reward import build_reward_plan
+from rayflow.results.stored_config import kept_defaults
 from rayflow.storage.paths import Place
 
 PREFERENCES, PROXY = "{preferences}", "{proxy}"

@@ -23,7 +23,7 @@ from rayflow.config.load import load_options
 from rayflow.config.study import StudyConfig, TableOptions
 from rayflow.core import formatting as words
 from rayflow.errors import ArtifactError
-from rayflow.pipeline.plans.reward import build_reward_plan
+from rayflow.plans.reward import build_reward_plan
 from rayflow.report.page import (
     Card,
     Fact,

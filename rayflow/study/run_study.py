@@ -37,14 +37,15 @@ from rayflow.pipeline.checks.cluster_gpus import ask_cluster
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.execute import Pipeline, make_runner, make_way
 from rayflow.pipeline.plan import Plan, stages_of_parts
-from rayflow.pipeline.plans.evaluation import build_evaluation_plan
-from rayflow.pipeline.plans.reward import build_reward_plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.progress.monitor import stopwatch
 from rayflow.pipeline.reuse import Shelf, same_making
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.user_code.changes import check_code
+from rayflow.plans.evaluation import build_evaluation_plan
+from rayflow.plans.reward import build_reward_plan
+from rayflow.plans.run import build_run_plan
+from rayflow.publish.export import write_pair_groups, write_trl
 from rayflow.report.reward_report import report as write_reward_report
 from rayflow.storage.artifact import Artifact, differences
 from rayflow.storage.files import read_json, write_json
@@ -52,7 +53,6 @@ from rayflow.storage.paths import Place, delete
 from rayflow.study.code_changes import accept_code, check_study_code, edited_rows
 from rayflow.study.configs import Study, filled, known_words
 from rayflow.study.results import RowResult, pairs_path, result_of, result_path
-from rayflow.tools.export import write_pair_groups, write_trl
 
 
 class StudyRun:

@@ -9,10 +9,10 @@ from typing import Any
 
 from rayflow.core import formatting as words
 from rayflow.errors import ArtifactError
-from rayflow.pipeline.result import history_of_round, keeps_start, result_round, result_run
-from rayflow.pipeline.rounds.history import REWARD, START, History, read_history, round_name
-from rayflow.pipeline.status import read_status
 from rayflow.pipeline.verdict.decision import Decision
+from rayflow.results.result import history_of_round, keeps_start, result_round, result_run
+from rayflow.results.status import read_status
+from rayflow.rounds.history import REWARD, START, History, read_history, round_name
 from rayflow.runtime.threads import ahead
 from rayflow.storage.files import read_json
 from rayflow.storage.owner import owner_of

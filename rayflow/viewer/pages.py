@@ -14,8 +14,7 @@ from rayflow.core import formatting as words
 from rayflow.core.outcomes import RIGHT_REWARD, TOLERANCE
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.progress.events import StageStatus
-from rayflow.pipeline.status import begun_stages, lost_node_notes, read_status
-from rayflow.refresh.folder import RefreshFolder
+from rayflow.results.status import begun_stages, lost_node_notes, read_status
 from rayflow.storage.owner import owner_of
 from rayflow.storage.paths import Place
 from rayflow.viewer import jobs, text
@@ -29,6 +28,7 @@ from rayflow.viewer.query import QueryEngine
 from rayflow.viewer.stages import StoredStage, is_inside, read_stages
 from rayflow.viewer.table_dataset import TableDataset
 from rayflow.viewer.training import Trained, trained_in
+from rayflow.workflows.refresh.folder import RefreshFolder
 
 _RUNS_TAB = "runs"
 _QUICK_STATUS_SHARDS = 500
@@ -92,7 +92,7 @@ class Viewer:
             ArtifactError: what it is instead.
         """
         if jobs.kind_of(self.root) is None and not jobs.list_jobs(self.root, None):
-            from rayflow.pipeline.stored_config import no_job
+            from rayflow.results.stored_config import no_job
 
             raise no_job(self.root)
 

@@ -11,7 +11,6 @@ import pyarrow.compute as pc
 
 from rayflow.core import formatting as words
 from rayflow.errors import ArtifactError
-from rayflow.refresh.folder import RefreshFolder, VersionRecord
 from rayflow.viewer.dataset import (
     CANDIDATES,
     PAIR,
@@ -24,6 +23,7 @@ from rayflow.viewer.dataset import (
     scores_of,
 )
 from rayflow.viewer.stages import is_inside
+from rayflow.workflows.refresh.folder import RefreshFolder, VersionRecord
 
 
 class TableDataset(Dataset):
@@ -38,7 +38,7 @@ class TableDataset(Dataset):
     sides = {CANDIDATES: ""}
 
     def __init__(self, folder: RefreshFolder, record: VersionRecord) -> None:
-        from rayflow.refresh.table.delta import (
+        from rayflow.workflows.refresh.table.delta import (
             PreferenceTable,  # a second of imports that a run does not need
         )
 

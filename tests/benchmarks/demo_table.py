@@ -8,10 +8,10 @@ from pathlib import Path
 import numpy as np
 
 from rayflow.core.rows import Responses
-from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.result import result_run
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.verdict.record import read_verdict
+from rayflow.plans.stored import open_plan
+from rayflow.results.result import result_run
 from rayflow.rewards.additions import has_new_name, num_new_words, num_repeated_words
 from rayflow.rewards.length import is_one_sentence
 from rayflow.storage.artifact import each_shard

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from jobs.studies.grpo.tasks import Task
-from rayflow.pipeline.rounds.history import START, History, read_history, round_name
+from rayflow.rounds.history import START, History, read_history, round_name
 from rayflow.starts.project import PROJECT, write_project
 from tests.benchmarks.grpo_evaluator import SEQUENCES
 

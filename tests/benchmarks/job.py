@@ -33,9 +33,9 @@ from rayflow.core.rows import Prompt
 from rayflow.core.seeds import sampling_seed
 from rayflow.models.resolve import load_tokenizer, resolve_model
 from rayflow.models.vllm.settings import prepare_environment, use_all_cores
-from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.reference import PairedTokens
+from rayflow.plans.stored import open_plan
 from rayflow.runtime.hardware import keep_freed_memory, malloc_tunables
 from rayflow.runtime.processes import environment
 from rayflow.storage.artifact import each_shard

@@ -24,12 +24,12 @@ import pyarrow as pa
 import rayflow
 from rayflow.core.ids import prompt_id
 from rayflow.core.rows import Prompt
-from rayflow.refresh import history
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.model.gate import ModelRecord, store_model
-from rayflow.refresh.model.serving import put_in_service, required_pointer
-from rayflow.refresh.table.delta import SCHEMA, PreferenceTable
-from rayflow.refresh.table.recipe import content_of
+from rayflow.workflows.refresh import history
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.model.gate import ModelRecord, store_model
+from rayflow.workflows.refresh.model.serving import put_in_service, required_pointer
+from rayflow.workflows.refresh.table.delta import SCHEMA, PreferenceTable
+from rayflow.workflows.refresh.table.recipe import content_of
 
 EARLY = 10
 WORDS = [a + b + c for a in "bdfgklm" for b in "aeiou" for c in "bdgkmn"]

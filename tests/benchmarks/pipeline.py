@@ -29,9 +29,9 @@ from rayflow.models.resolve import load_tokenizer, resolve_model
 from rayflow.models.vllm.settings import use_all_cores
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.ray.cloud_metadata import without_metadata_queries
 from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.plans.run import build_run_plan
 from rayflow.rewards.classifier.reward import ClassifierReward
 from tests.benchmarks.fresh import in_fresh_process
 from tests.benchmarks.paired import compared

@@ -21,7 +21,7 @@ from typing import Any
 import rayflow
 from rayflow.config import RunConfig
 from rayflow.pipeline.execute import Pipeline, make_runner
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from tests.benchmarks.fresh import in_fresh_process
 from tests.benchmarks.pipeline import STAGES
 

@@ -22,7 +22,7 @@ from rayflow.config import RunConfig
 from rayflow.core.ids import prompt_id
 from rayflow.core.rows import Candidates, Prompt, Scores
 from rayflow.core.schema import schema_of
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json, write_json
 

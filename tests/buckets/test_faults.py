@@ -11,12 +11,12 @@ import yaml
 
 from rayflow.errors import ArtifactError, BucketError
 from rayflow.pipeline.reuse import same_making, share
+from rayflow.results.verify import verify
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.bucket import client as bucket_client
-from rayflow.tools.verify import verify
 from tests.buckets.conftest import command_apart, once
 from tests.pipeline.helpers import data_plan, run_data, with_settings
-from tests.refresh.conftest import DAYS, Nightly
+from tests.workflows.refresh.conftest import DAYS, Nightly
 
 
 def digests(plan):

@@ -29,11 +29,11 @@ from rayflow.training.memory import model_size
 from rayflow.training.metrics import read_metrics
 from tests.buckets.conftest import command, command_apart
 from tests.pipeline.helpers import run_data, with_settings
-from tests.pipeline.rounds.scripted import scripted_job
-from tests.refresh.conftest import DAYS, Nightly
+from tests.rounds.scripted import scripted_job
 from tests.study.test_study import small
 from tests.test_whole import small_settings
 from tests.training.helpers import small_job, write_random_groups
+from tests.workflows.refresh.conftest import DAYS, Nightly
 
 
 def all_in(bucket, prompt_file, tiny_model):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import yaml
 
-from rayflow.refresh import history
-from rayflow.refresh.model.serving import model_in_service
-from rayflow.refresh.operations import discard_version, rollback_model
-from tests.refresh.model.test_promotion import Loop
+from rayflow.workflows.refresh import history
+from rayflow.workflows.refresh.model.serving import model_in_service
+from rayflow.workflows.refresh.operations import discard_version, rollback_model
+from tests.workflows.refresh.model.test_promotion import Loop
 
 
 @pytest.mark.slow

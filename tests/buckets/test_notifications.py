@@ -8,7 +8,7 @@ import pytest
 
 from rayflow.storage.bucket.path import Bucket
 from tests.buckets.conftest import command, command_apart
-from tests.refresh.conftest import DAYS, Nightly
+from tests.workflows.refresh.conftest import DAYS, Nightly
 
 
 @pytest.mark.long

@@ -10,10 +10,10 @@ import pyarrow as pa
 import pytest
 
 from rayflow.errors import BucketError, LeaseError
-from rayflow.refresh.table.delta import SCHEMA, PreferenceTable
 from rayflow.storage.bucket import client, outage
 from rayflow.storage.bucket.credentials import Access
 from rayflow.storage.bucket.path import FENCES
+from rayflow.workflows.refresh.table.delta import SCHEMA, PreferenceTable
 
 
 @pytest.fixture(autouse=True)

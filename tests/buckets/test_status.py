@@ -9,9 +9,9 @@ from rayflow.core.events import emit
 from rayflow.pipeline.progress import status_file
 from rayflow.pipeline.progress.events import Progress
 from rayflow.pipeline.run_dir import open_run
-from rayflow.pipeline.status import read_status
+from rayflow.results.status import read_status
 from tests.pipeline.helpers import with_settings
-from tests.pipeline.test_status import SAMPLING, half_sampled, status
+from tests.results.test_status import SAMPLING, half_sampled, status
 
 
 def test_a_run_in_a_bucket_is_stopped_running_and_killed(settings, bucket, monkeypatch):

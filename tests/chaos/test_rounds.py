@@ -9,7 +9,7 @@ import pytest
 
 import rayflow
 from tests.chaos.job import Job
-from tests.pipeline.rounds.scripted import scripted_job
+from tests.rounds.scripted import scripted_job
 
 STEPS = (
     "round-2/*-sample/stage.json",

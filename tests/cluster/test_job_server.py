@@ -18,10 +18,10 @@ import yaml
 
 from rayflow.config import RunConfig, load_config
 from rayflow.config.refresh import RefreshConfig
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.ray.auth import is_open, warnings_for
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.plans.run import build_run_plan
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.table.delta import PreferenceTable
 from tests.cluster.head import Head, ray_head
 from tests.cluster.test_image_layers import thin_venv
 from tests.pipeline.conftest import prompt_file, settings  # noqa: F401

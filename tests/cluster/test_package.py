@@ -21,7 +21,7 @@ from rayflow.config.evaluate import EvaluateConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.config.walk import walk
 from rayflow.errors import ConfigError, DataError
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from tests.pipeline.evaluation_helpers import evaluation_settings
 
 
@@ -76,7 +76,7 @@ def test_what_arrives_runs_there_with_nothing_but_what_was_sent(own: RunConfig, 
         "import rayflow, io\n"
         f"assert rayflow.__file__.startswith({str(made.folder)!r}), rayflow.__file__\n"
         "from rayflow.cluster.unpack import arrive\narrive()\n"
-        "from rayflow.config import load_config\nfrom rayflow.pipeline.plans.run import build_run_plan\n"
+        "from rayflow.config import load_config\nfrom rayflow.plans.run import build_run_plan\n"
         "from rayflow.pipeline.execute import Pipeline\nfrom rayflow.pipeline.runners.local import LocalRunner\n"
         "from rayflow.pipeline.plan import stages_of_parts\nimport rayflow.pipeline.execute as e\n"
         "e.preflight = lambda *plan: []\n"  # the model is only a name here

@@ -19,7 +19,7 @@ import yaml
 from transformers import AutoModelForCausalLM, AutoModelForSequenceClassification, AutoTokenizer
 
 from rayflow.models.resolve import fetched
-from rayflow.pipeline.plans.stored import open_plan
+from rayflow.plans.stored import open_plan
 from rayflow.storage.paths import as_place, copy
 from tests.buckets.conftest import bucket, command, no_credentials, proxy, s3_port, scheme  # noqa: F401
 from tests.cluster.head import ROOT, ray_head, ray_worker

@@ -14,8 +14,8 @@ from rayflow.endpoints.ledger import read_ledger, total
 from rayflow.endpoints.usage import Usage
 from rayflow.errors import BudgetError, ConfigError
 from rayflow.pipeline.accounts import spent_so_far
-from rayflow.pipeline.plans.evaluation import evaluation_config
 from rayflow.pipeline.run_dir import store_config
+from rayflow.plans.evaluation import evaluation_config
 from tests.endpoints import job
 from tests.endpoints.job import invoke, settings, written
 from tests.endpoints.stand_in import StandIn

@@ -24,7 +24,7 @@ from rayflow.engines.structured import StructuredOutputs
 from rayflow.engines.transformers import TransformersEngine
 from rayflow.engines.vllm import VllmEngine
 from rayflow.errors import ConfigError, StageError
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from tests.endpoints.stand_in import StandIn
 
 CHOICES = ["yes", 'no "é"', "yes?"]

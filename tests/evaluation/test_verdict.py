@@ -10,7 +10,7 @@ from rayflow.core.verdict_rules import Rule
 from rayflow.evaluation.constant import Constant
 from rayflow.evaluation.verdict import Comparison, Outcome, deciding_comparisons, model_verdict
 from rayflow.pipeline.verdict.record import StoredVerdict
-from rayflow.refresh.model.gate import standing_objections
+from rayflow.workflows.refresh.model.gate import standing_objections
 
 SIZES = [8, 20, 50, 200, 1000]
 REWARDS = {

@@ -92,8 +92,8 @@ def test_a_model_that_is_larger_than_the_gpu_is_merged(
 ) -> None:
     import torch
 
+    from rayflow.publish.merge import merged
     from rayflow.runtime.hardware import free_gpu_memory
-    from rayflow.tools.merge import merged
 
     adapter = write_adapter(policy, tmp_path / "adapter")
     free_gpu_memory()

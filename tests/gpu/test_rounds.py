@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from rayflow.pipeline.plans.stored import open_plan
+from rayflow.plans.stored import open_plan
 from tests.gpu.conftest import REHEARSED
 from tests.gpu.test_runs import Command, finish
 

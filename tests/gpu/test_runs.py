@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from rayflow.config import RunConfig
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.training.metrics import PEAK_GPU, read_metrics
 from tests.gpu.conftest import REHEARSED
 

@@ -13,8 +13,7 @@ from typer.testing import CliRunner
 
 from rayflow.cli.app import app
 from rayflow.errors import ConfigError
-from rayflow.runtime import nvidia
-from rayflow.tools import doctor
+from rayflow.runtime import doctor, nvidia
 from tests.readme import ROOT
 
 SMOKE = "jobs/configs/gpu/smoke.yaml"

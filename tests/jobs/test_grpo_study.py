@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from jobs.studies.grpo import tasks
-from rayflow.pipeline.rounds.history import History, Result, Round, Scores
+from rayflow.rounds.history import History, Result, Round, Scores
 from tests.benchmarks.grpo import tested as points_to_test
 from tests.benchmarks.grpo_sides import sampled_responses
 

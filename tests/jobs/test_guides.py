@@ -13,8 +13,8 @@ import pytest
 import yaml
 
 from rayflow import demo_tickets
-from rayflow.pipeline.reward_job import stored_rows
-from rayflow.pipeline.rounds.history import read_history
+from rayflow.results.reward_job import stored_rows
+from rayflow.rounds.history import read_history
 from tests.readme import GUIDES, ROOT
 
 

@@ -9,14 +9,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from rayflow import job
 from rayflow.config import load_config
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.options import build
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.rounds.configs import checked_rounds
+from rayflow.plans.run import build_run_plan
 from rayflow.rewards.base import scored
+from rayflow.rounds.configs import checked_rounds
 from rayflow.sources.read import read_row
+from rayflow.workflows import job
 from tests.public_data import public_file
 
 ROOT = Path(__file__).parents[2]

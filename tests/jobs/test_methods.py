@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from rayflow import job
 from rayflow.config import RunConfig, load_config
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.plans.stored import open_plan
+from rayflow.plans.run import build_run_plan
+from rayflow.plans.stored import open_plan
 from rayflow.storage.files import read_json
+from rayflow.workflows import job
 from tests.pipeline.helpers import tables
 
 ROOT = Path(__file__).parents[2]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rayflow.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.folder import RefreshFolder
 
 ROOT = Path(__file__).parents[2]
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from rayflow import job
 from rayflow.config import load_config
 from rayflow.config.reward import RewardConfig
 from rayflow.storage.files import read_json
+from rayflow.workflows import job
 
 ROOT = Path(__file__).parents[2]
 

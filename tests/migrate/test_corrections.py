@@ -17,8 +17,8 @@ import rayflow
 from rayflow.config import RunConfig, load_config
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.migrate.door import migrate
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.stored_config import stored_config
+from rayflow.plans.run import build_run_plan
+from rayflow.results.stored_config import stored_config
 from rayflow.sources.holdout import in_range
 from rayflow.storage.artifact import fingerprint
 from tests.stored.test_since_b396a0cf import rows

@@ -19,16 +19,16 @@ from rayflow.errors import ArtifactError, BucketError
 from rayflow.migrate import door
 from rayflow.migrate.directory import WORK
 from rayflow.migrate.door import migrate
-from rayflow.pipeline.rounds.history import read_history
 from rayflow.pipeline.run_dir import locked
-from rayflow.refresh import history
-from rayflow.refresh.folder import RefreshFolder
 from rayflow.report.rounds import write_rounds_report
+from rayflow.rounds.history import read_history
 from rayflow.storage import overlay
 from rayflow.storage.bucket import client as bucket_client
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.lock import folder_lock
 from rayflow.storage.paths import as_place
+from rayflow.workflows.refresh import history
+from rayflow.workflows.refresh.folder import RefreshFolder
 from tests.buckets.conftest import no_credentials  # noqa: F401
 from tests.buckets.servers import s3_server
 from tests.stored import bucket

@@ -10,9 +10,9 @@ import pytest
 from rayflow.config import RunConfig
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.evaluation import build_evaluation_plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stored_roles import read_roles
+from rayflow.plans.evaluation import build_evaluation_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.report.compared import ComparedStages, compared_stages
 from tests.pipeline.conftest import prompt_file  # noqa: F401
 from tests.test_whole import small_settings

@@ -16,16 +16,16 @@ from rayflow.core.events import emit_all
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, ModelError
-from rayflow.job import run_other
 from rayflow.models.chat.ranker_prompt import RankerPrompt
 from rayflow.pipeline.checks.data import data_findings
 from rayflow.pipeline.checks.models import ranker_warnings
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.plans.reward import build_reward_plan
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.reward import build_reward_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.rewards.models import load_config
 from rayflow.rewards.ranker import RankerReward
 from rayflow.terminal.listener import printing_to
+from rayflow.workflows.job import run_other
 from tests.pipeline.test_rated_logs import encoder
 from tests.rewards.test_ranker import CHAT, ranker
 

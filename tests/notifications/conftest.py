@@ -14,7 +14,7 @@ import yaml
 
 from rayflow.cli.app import main
 from rayflow.notifications import delivery
-from tests.refresh.conftest import Nightly
+from tests.workflows.refresh.conftest import Nightly
 
 SECRET = "T0A1B2/B3C4D5/s3cr3tPartOfTheUrl"
 NOTIFY = {"webhook": {"url_env": "HOOK_URL"}}

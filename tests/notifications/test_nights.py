@@ -13,18 +13,17 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 import rayflow.notifications
-from rayflow.refresh import history
-from rayflow.refresh.announce import night_event
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.history import BenchmarkChange, Entry, ModelResult, TableResult
-from rayflow.refresh.missed_days import days_to_run
-from rayflow.refresh.report import metrics
-from rayflow.refresh.report.nights import Nights
-from rayflow.refresh.report.page import table_page
 from rayflow.schedule.times import Times
+from rayflow.workflows.refresh import history, metrics
+from rayflow.workflows.refresh.announce import night_event
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.history import BenchmarkChange, Entry, ModelResult, TableResult
+from rayflow.workflows.refresh.missed_days import days_to_run
+from rayflow.workflows.refresh.pages.nights import Nights
+from rayflow.workflows.refresh.pages.page import table_page
 from tests.notifications.conftest import Cli, Receiver
-from tests.refresh.conftest import DAYS, Nightly
 from tests.schedule.conftest import at
+from tests.workflows.refresh.conftest import DAYS, Nightly
 
 MARKUP = "<script>alert(1)</script>"
 ELSEWHERE = {"host": "lost-node", "pid": 7, "started": "1", "boot": "other", "namespace": "other"}

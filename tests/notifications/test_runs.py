@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from rayflow import job
 from rayflow.config import load_config
 from rayflow.errors import BudgetError
 from rayflow.runtime.signals import Terminated
+from rayflow.workflows import job
 from tests.notifications.conftest import SECRET, Cli, Receiver
-from tests.refresh.conftest import Nightly
+from tests.workflows.refresh.conftest import Nightly
 
 PAIRS = ("--until", "select")
 

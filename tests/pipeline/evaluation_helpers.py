@@ -9,13 +9,13 @@ from typing import Any
 
 from rich.console import Console
 
-from rayflow import job
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.options import KindOptions
 from rayflow.errors import DataError
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.evaluation import build_evaluation_plan
+from rayflow.plans.evaluation import build_evaluation_plan
 from rayflow.terminal.listener import printing_to
+from rayflow.workflows import job
 
 NUM_PROMPTS = 8
 

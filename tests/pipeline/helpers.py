@@ -11,9 +11,9 @@ from rich.console import Console
 from rayflow.config import RunConfig
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.runners.local import LocalRunner
+from rayflow.plans.run import build_run_plan
 from rayflow.terminal.listener import printing_to
 
 DATA_STAGES = ("prompts", "sample", "score", "select", "pair")

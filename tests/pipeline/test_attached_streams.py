@@ -14,10 +14,10 @@ from rayflow.config import RunConfig
 from rayflow.engines.fake import FakeEngine
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardWorker
+from rayflow.plans.run import build_run_plan
 from rayflow.terminal.listener import printing_to
 from rayflow.training.reference import ReferenceScorer
 from tests.pipeline.helpers import DATA_STAGES, tables

@@ -16,7 +16,6 @@ import pytest
 import yaml
 from rich.console import Console
 
-from rayflow import job
 from rayflow.cluster.package import pack
 from rayflow.config import RunConfig
 from rayflow.config.benchmarks import BenchmarkOptions
@@ -25,17 +24,18 @@ from rayflow.core.rows import Prompt
 from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pipeline.plan import stages_of_parts
-from rayflow.pipeline.plans.benchmarks import training_source
-from rayflow.pipeline.plans.evaluation import evaluation_config
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardWorker
+from rayflow.plans.benchmarks import training_source
+from rayflow.plans.evaluation import evaluation_config
+from rayflow.plans.run import build_run_plan
 from rayflow.sources.read import read
 from rayflow.terminal.listener import printing_to
+from rayflow.workflows import job
 from tests.public_data import public_file
 from tests.readme import block
-from tests.refresh.conftest import Nightly
 from tests.sources.files.hub_server import hub
+from tests.workflows.refresh.conftest import Nightly
 
 BEFORE, AFTER = "1100000011", "1011111011"
 """Which of ten sums each model gets right."""

@@ -7,14 +7,14 @@ import json
 import numpy as np
 import pytest
 
-from rayflow import job
 from rayflow.config import load_config
 from rayflow.errors import ConfigError
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.refresh.table.recipe import settings_of
+from rayflow.plans.run import build_run_plan
 from rayflow.report.run_report import report
+from rayflow.results.diagnose.read import diagnose_run
 from rayflow.selection.beta import estimate
-from rayflow.tools.diagnose.read import diagnose_run
+from rayflow.workflows import job
+from rayflow.workflows.refresh.table.recipe import settings_of
 from tests.pipeline.conftest import NUM_PROMPTS
 from tests.pipeline.helpers import run_data, tables, with_settings
 from tests.pipeline.test_resample import finish

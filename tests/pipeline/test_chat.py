@@ -16,11 +16,11 @@ from rayflow.engines.fake import ByteTokenizer
 from rayflow.errors import ConfigError, ModelError
 from rayflow.pipeline.checks.models import check_template, cut_thoughts
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.plans.evaluation import evaluation_of_run
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.run_dir import store_config
+from rayflow.plans.evaluation import evaluation_of_run
+from rayflow.plans.run import build_run_plan
+from rayflow.publish.export import write_trl
 from rayflow.sources.survey import survey
-from rayflow.tools.export import write_trl
 from tests.conftest import build_tiny_model
 from tests.pipeline.helpers import run_data, tables
 

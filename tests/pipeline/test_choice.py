@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import ConfigError, DataError
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.tools.verify import repair, verify
+from rayflow.plans.run import build_run_plan
+from rayflow.results.verify import repair, verify
+from rayflow.workflows import job
 from tests.pipeline.helpers import tables
 from tests.test_whole import finished_run, small_settings
 

@@ -18,14 +18,14 @@ from rayflow.core.rows import Example
 from rayflow.core.stats import sigmoid
 from rayflow.models.resolve import load_tokenizer
 from rayflow.pipeline.execute import Pipeline, make_runner
-from rayflow.pipeline.plans.evaluation import build_evaluation_plan
-from rayflow.pipeline.plans.reward import build_reward_plan
 from rayflow.pipeline.stages.reward_model import JudgeStage
+from rayflow.plans.evaluation import build_evaluation_plan
+from rayflow.plans.reward import build_reward_plan
+from rayflow.publish.export import write_trl
 from rayflow.report.run_report import report
 from rayflow.rewards.ranker import Pairwise, PairwiseOptions
 from rayflow.sources.read import read
 from rayflow.storage.files import read_json
-from rayflow.tools.export import write_trl
 from tests.pipeline.evaluation_helpers import evaluation_settings
 from tests.pipeline.helpers import run_data, tables
 from tests.pipeline.reward_helpers import reward_settings

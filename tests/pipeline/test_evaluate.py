@@ -10,18 +10,18 @@ import pytest
 import yaml
 from pydantic import ValidationError
 
-from rayflow import job
 from rayflow.config import RunConfig, load_config
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.rows import Candidates, Diversity, ExactLogprobs, SideBySideVerdicts, Tokens, Verdict
 from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError
 from rayflow.evaluation.diversity import diversity
 from rayflow.judges.template import load_template
-from rayflow.pipeline.plans.evaluation import evaluation_config
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.plans.evaluation import evaluation_config
+from rayflow.plans.run import build_run_plan
+from rayflow.plans.stored import open_plan
+from rayflow.workflows import job
 from tests.conftest import build_tiny_model
 from tests.engines.conftest import forward_logprobs  # noqa: F401
 from tests.judges.test_openai import choices, endpoint  # noqa: F401

@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from rayflow.config import RunConfig, load_config
 from rayflow.errors import ArtifactError, ConfigError, DataError, ModelError, StageError
 from rayflow.pipeline.execute import covered
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.plans.selection import reselected
-from rayflow.pipeline.plans.stored import open_any
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardWorker
+from rayflow.plans.run import build_run_plan
+from rayflow.plans.selection import reselected
+from rayflow.plans.stored import open_any
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json
 from tests.pipeline.conftest import NUM_PROMPTS

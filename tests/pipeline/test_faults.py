@@ -18,9 +18,9 @@ from rayflow.cli.app import app
 from rayflow.config import RunConfig
 from rayflow.errors import ArtifactError, StageError
 from rayflow.pipeline.plan import Plan
+from rayflow.results.verify import repair, verify
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import read_json, write_json
-from rayflow.tools.verify import repair, verify
 from tests.pipeline.conftest import NUM_PROMPTS
 from tests.pipeline.helpers import DATA_STAGES, data_plan, run_data, tables
 from tests.rewards.test_http import Answer, lengths, ok, serve  # noqa: F401

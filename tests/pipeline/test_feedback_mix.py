@@ -11,8 +11,8 @@ import rayflow
 from rayflow.config.reward import RewardConfig
 from rayflow.core.rows import Example
 from rayflow.losses.bradley_terry import BradleyTerry
-from rayflow.pipeline.plans.reward import build_reward_plan
-from rayflow.pipeline.reward_job import learned_evaluation_prompts, stored_rows
+from rayflow.plans.reward import build_reward_plan
+from rayflow.results.reward_job import learned_evaluation_prompts, stored_rows
 from rayflow.training.dataset import TrainingGroup
 from rayflow.training.global_batch import loss_inputs
 from tests.pipeline.reward_helpers import BAD, GOOD, reward_settings, write_preferences

@@ -12,18 +12,18 @@ import numpy as np
 import pytest
 from rich.console import Console
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import ConfigError, DataError
 from rayflow.models.chat.multi_turn import as_read, is_own
 from rayflow.models.resolve import load_tokenizer
 from rayflow.pipeline.checks.data import check_data
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.plans.run import build_run_plan
 from rayflow.terminal.listener import printing_to
 from rayflow.training.dataset import GroupFile
 from rayflow.training.metrics import read_metrics
+from rayflow.workflows import job
 from tests.pipeline.conftest import raises
 from tests.pipeline.helpers import run_data, tables
 

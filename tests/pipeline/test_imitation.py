@@ -11,7 +11,7 @@ from rayflow.pipeline.checks.settings import check_method
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.trl_export import trl_rows
 from tests.pipeline.helpers import run_data, with_settings
-from tests.refresh.conftest import DAYS, Nightly
+from tests.workflows.refresh.conftest import DAYS, Nightly
 
 
 class Imitating(SigmoidNorm):

@@ -20,13 +20,13 @@ from rayflow.core.schema import to_table, view
 from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.reward_inputs import reward_input_findings
 from rayflow.pipeline.execute import Pipeline
-from rayflow.pipeline.plans.evaluation import build_evaluation_plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.score_row import reward_options
 from rayflow.pipeline.stages.base import CheckContext
 from rayflow.pipeline.stages.rubric import grown_criteria
 from rayflow.pipeline.stages.score import GivenScoreStage, ScoreStage
+from rayflow.plans.evaluation import build_evaluation_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.report import evaluation_report
 from rayflow.report.criteria import criteria_sections
 from rayflow.terminal.listener import printing_to

@@ -12,8 +12,8 @@ from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ConfigError
 from rayflow.pairing.base import PairingNeeds, pairing_needs
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.base import WholeStage
+from rayflow.plans.run import build_run_plan
 from rayflow.rewards.base import RewardNeeds, reward_needs
 from rayflow.selection.base import SelectionNeeds, selection_needs
 from tests.pipeline.helpers import run_data, with_settings

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 from typer.main import get_command
 
-from rayflow import job
 from rayflow.cli.app import app
 from rayflow.errors import ArtifactError, ConfigError, StageError
 from rayflow.pipeline.checks.settings import check_method
 from rayflow.pipeline.method import Method
-from rayflow.tools.export import write_trl
+from rayflow.publish.export import write_trl
+from rayflow.workflows import job
 from tests.pipeline.helpers import run_data, with_settings
 
 EVEN = {"kind": "rule", "function": "tests.pipeline.conftest:even"}

@@ -11,7 +11,7 @@ import pytest
 from rayflow.config import RunConfig
 from rayflow.core.stats import logit
 from rayflow.errors import StageError
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from tests.conftest import build_tiny_model
 from tests.pipeline.conftest import NUM_PROMPTS, cheerful
 from tests.pipeline.helpers import run_data, tables, with_settings

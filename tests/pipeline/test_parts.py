@@ -16,8 +16,8 @@ from rayflow.config import RunConfig
 from rayflow.config.reward import RewardConfig
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.plan import PARTS, stages_of_parts
-from rayflow.pipeline.plans.reward import build_reward_plan
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.reward import build_reward_plan
+from rayflow.plans.run import build_run_plan
 from tests.pipeline.helpers import run_data, tables
 
 ROOT = Path(__file__).parents[2]

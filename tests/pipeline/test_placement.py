@@ -10,12 +10,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from rayflow import job
 from rayflow.config import ComputeOptions, NodeOptions, PoolOptions, RunConfig
 from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.placement import place
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
+from rayflow.workflows import job
 from tests.pipeline.conftest import config, prompt_file, settings  # noqa: F401
 
 

@@ -15,7 +15,7 @@ from rayflow.engines.base import Generation
 from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ConfigError, StageError
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.selection.base import PerRow
 from rayflow.sources.layouts.prompts import Prompts
 from tests.pipeline.conftest import NUM_PROMPTS

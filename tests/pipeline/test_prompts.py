@@ -15,11 +15,11 @@ from rayflow.errors import ArtifactError, DataError, StageError
 from rayflow.pipeline.progress.stage import StageCount
 from rayflow.pipeline.stages.base import StageContext
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.publish.export import write_trl
 from rayflow.sources.columns.resolution import load_resolutions
 from rayflow.sources.read import read
 from rayflow.sources.row_reader import RowReader
 from rayflow.storage.artifact import Artifact, Shards
-from rayflow.tools.export import write_trl
 from tests.pipeline.helpers import run_data
 from tests.sources.test_metadata import written
 from tests.sources.test_published import IFEVAL

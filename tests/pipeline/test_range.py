@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.plan import Plan
 from rayflow.storage.artifact import Artifact
+from rayflow.workflows import job
 from tests.pipeline.helpers import run_data, tables
 
 MEASURED = {"kind": "threshold", "scale": "global", "threshold": 0.5}

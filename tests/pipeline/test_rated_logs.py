@@ -14,15 +14,15 @@ from rayflow.config.refresh import GateOptions
 from rayflow.config.reward import RewardConfig
 from rayflow.core.events import emit_all
 from rayflow.core.rows import GivenPrompt
-from rayflow.job import run_other
 from rayflow.models.chat.special_tokens import token_ids
 from rayflow.models.chat.template import AS_GIVEN
 from rayflow.pipeline.checks.data import Looked, data_findings, surveyed
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.reward_model import PreferenceStage
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.terminal.listener import printing_to
+from rayflow.workflows.job import run_other
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.table.delta import PreferenceTable
 from tests.pipeline.test_episodes import CHATML, given, with_template, write
 from tests.sources.test_logs import TRACED, vote
 

@@ -14,7 +14,6 @@ import torch
 from rich.console import Console
 
 import rayflow
-from rayflow import job
 from rayflow.config import RunConfig, load_config
 from rayflow.core.options import build
 from rayflow.core.rows import Endings
@@ -22,11 +21,11 @@ from rayflow.core.schema import view
 from rayflow.engines.transformers import TransformersEngine
 from rayflow.models.loading import load_model
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.rounds.configs import round_config
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.reference import PairedTokens, ReferenceStage, SampledTokens
 from rayflow.pipeline.stages.train import _group
+from rayflow.plans.run import build_run_plan
+from rayflow.rounds.configs import round_config
 from rayflow.storage.files import read_json
 from rayflow.terminal.listener import printing_to
 from rayflow.training.dataset import GroupFile, TrainingGroup
@@ -34,6 +33,7 @@ from rayflow.training.global_batch import loss_inputs
 from rayflow.training.pack import pack
 from rayflow.training.reference import ReferenceScorer
 from rayflow.training.scorers import response_logprobs
+from rayflow.workflows import job
 from tests.conftest import build_tiny_model
 from tests.pipeline.helpers import tables
 

@@ -9,7 +9,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.core.options import build
 from rayflow.core.seeds import derive, sampling_seed
@@ -17,16 +16,17 @@ from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ConfigError
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.pipeline.stages.select import text_keys
+from rayflow.plans.run import build_run_plan
+from rayflow.publish.export import write_trl
 from rayflow.report.run_report import report
+from rayflow.results.diagnose.read import diagnose_run
+from rayflow.results.verify import repair, verify
 from rayflow.storage.artifact import as_written
-from rayflow.tools.diagnose.read import diagnose_run
-from rayflow.tools.export import write_trl
-from rayflow.tools.verify import repair, verify
+from rayflow.workflows import job
 from tests.pipeline.conftest import NUM_PROMPTS, cheerful
 from tests.pipeline.helpers import tables, with_settings
 from tests.pipeline.judges import Counting

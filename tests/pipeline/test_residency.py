@@ -11,18 +11,18 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.core.events import listening
 from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ConfigError, EngineDeadError, StageError
 from rayflow.pipeline import residency
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.runners import resident
 from rayflow.pipeline.stages.base import ShardWorker
 from rayflow.pipeline.stages.score import ScoreStage
-from rayflow.pipeline.stored_config import stored_config
+from rayflow.plans.run import build_run_plan
+from rayflow.plans.stored import open_plan
+from rayflow.results.stored_config import stored_config
+from rayflow.workflows import job
 from tests.pipeline.test_rounds import settings  # noqa: F401
 
 EVENTS: list[str] = []

@@ -19,10 +19,10 @@ from rayflow.config import RunConfig
 from rayflow.errors import ArtifactError, StageError
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
+from rayflow.results.verify import verify
 from rayflow.storage.files import read_json
 from rayflow.terminal.listener import printing_to
-from rayflow.tools.verify import verify
 from tests.pipeline.helpers import tables
 from tests.pipeline.outage import Outage, with_outage
 

@@ -10,17 +10,17 @@ from pathlib import Path
 import pytest
 import yaml
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.core.rows import Candidates, Prompt
 from rayflow.core.schema import to_table, view
 from rayflow.errors import ConfigError
 from rayflow.pipeline.placement import check_this_machine
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.plans.selection import reselected
 from rayflow.pipeline.reuse import Shelf, same_making
-from rayflow.pipeline.stored_config import stored_config
+from rayflow.plans.run import build_run_plan
+from rayflow.plans.selection import reselected
+from rayflow.results.stored_config import stored_config
+from rayflow.workflows import job
 from tests.pipeline.conftest import cheerful
 from tests.pipeline.helpers import data_plan, run_data, tables
 

@@ -15,8 +15,8 @@ from rayflow.errors import ConfigError, DataError, StageError
 from rayflow.pipeline.checks.settings import check_method, loss_advice, unread_settings
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.train import training_groups
+from rayflow.plans.run import build_run_plan
 from rayflow.report.run_report import report
 from rayflow.selection.beta import estimate
 from tests.pipeline.helpers import tables, with_settings

@@ -10,14 +10,14 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from rayflow import job
 from rayflow.config import RunConfig, load_config
 from rayflow.errors import ConfigError
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.rounds.configs import checked_rounds, round_config
+from rayflow.plans.run import build_run_plan
+from rayflow.plans.stored import open_plan
+from rayflow.rounds.configs import checked_rounds, round_config
 from rayflow.storage.files import read_json
 from rayflow.terminal.listener import printing_to
+from rayflow.workflows import job
 from tests.pipeline.helpers import tables
 
 

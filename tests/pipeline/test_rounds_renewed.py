@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import ArtifactError
-from rayflow.pipeline.rounds import job_dir
-from rayflow.pipeline.rounds.renewal import renew
+from rayflow.rounds import job_dir
+from rayflow.rounds.renewal import renew
 from rayflow.storage.files import read_json
 from rayflow.terminal.listener import printing_to
+from rayflow.workflows import job
 
 
 @pytest.fixture
@@ -103,7 +103,7 @@ def test_rounds_that_share_samples_share_those_that_were_made_anew(
 ) -> None:
     """Also when the call that made them was killed before the second round."""
     root, _ = run(settings, resample=False)
-    again = {**settings, "reward": {"kind": "rule", "function": "tests.refresh.engines:gloomy"}}
+    again = {**settings, "reward": {"kind": "rule", "function": "tests.workflows.refresh.engines:gloomy"}}
     before = made(root)
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(job_dir, "renew", stops_before_round_2)

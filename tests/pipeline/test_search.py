@@ -18,15 +18,15 @@ from rich.console import Console
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 import rayflow
-from rayflow import job
 from rayflow.config import RunConfig
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.search import SearchStage
+from rayflow.plans.run import build_run_plan
 from rayflow.report.run_report import collect, typical_sample
+from rayflow.results.verify import verify
 from rayflow.terminal.listener import printing_to
-from rayflow.tools.verify import verify
 from rayflow.training.dataset import GroupFile
+from rayflow.workflows import job
 from tests.pipeline.helpers import tables
 from tests.test_whole import finished_run
 

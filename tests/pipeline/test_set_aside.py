@@ -8,9 +8,9 @@ from rich.console import Console
 from rayflow.config import RunConfig
 from rayflow.core.rows import Prompt
 from rayflow.pipeline.execute import Pipeline
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.plans.run import build_run_plan
 from rayflow.terminal.listener import printing_to
 from tests.sources.test_holdout import COPIES, chat, questions, written
 

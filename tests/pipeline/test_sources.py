@@ -23,15 +23,15 @@ from rayflow.errors import BudgetError, ConfigError
 from rayflow.models.resolve import load_tokenizer
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.execute import Pipeline
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.plans.selection import reselected
-from rayflow.pipeline.rounds.configs import checked_rounds, round_config
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.stages.sample import SampleStage
-from rayflow.pipeline.tables import read_tables
+from rayflow.plans.run import build_run_plan
+from rayflow.plans.selection import reselected
+from rayflow.publish.export import export
 from rayflow.report.run_report import report
-from rayflow.tools.export import export
-from rayflow.tools.lineage import trace
+from rayflow.results.lineage import trace
+from rayflow.results.tables import read_tables
+from rayflow.rounds.configs import checked_rounds, round_config
 from tests.endpoints.stand_in import Said, StandIn, input_of
 from tests.models.chat.test_reasoning import TEMPLATES
 from tests.models.chat.tokenizers import byte_level, sentence_piece

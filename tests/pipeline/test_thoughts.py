@@ -17,10 +17,10 @@ from rayflow.engines.fake import ByteTokenizer, FakeEngine
 from rayflow.errors import StageError
 from rayflow.pipeline.method import Method
 from rayflow.pipeline.plan import Plan, check_before
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.train import training_groups
-from rayflow.pipeline.tables import read_tables
-from rayflow.tools.export import write_trl
+from rayflow.plans.run import build_run_plan
+from rayflow.publish.export import write_trl
+from rayflow.results.tables import read_tables
 from rayflow.training.global_batch import loss_inputs
 from tests.conftest import build_tiny_model
 from tests.pipeline.conftest import NUM_PROMPTS, cheerful

@@ -15,7 +15,6 @@ import pytest
 from rich.console import Console
 
 import rayflow
-from rayflow import job
 from rayflow.config import RunConfig, load_config
 from rayflow.config.reward import RewardConfig
 from rayflow.core.ids import prompt_id
@@ -24,16 +23,17 @@ from rayflow.core.rows import Comparisons, Example, Prompt
 from rayflow.core.stats import logit
 from rayflow.errors import ArtifactError, ConfigError, DataError, StageError
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.plans.reward import build_reward_plan
-from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.reward_model import JudgedRow
+from rayflow.plans.reward import build_reward_plan
+from rayflow.plans.stored import open_plan
+from rayflow.publish.export import export
 from rayflow.terminal.listener import printing_to
-from rayflow.tools.export import export
 from rayflow.training.dataset import GroupFile
 from rayflow.training.job import TrainJob
 from rayflow.training.metrics import read_metrics
 from rayflow.training.steps import Steps
+from rayflow.workflows import job
 from tests.pipeline.reward_helpers import reward_settings, write_preferences
 
 KINDS = ("classifier", "ranker")

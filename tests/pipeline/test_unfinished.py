@@ -10,8 +10,8 @@ import pytest
 
 import rayflow
 from rayflow.errors import ArtifactError
-from rayflow.pipeline.plans.stored import open_plan
-from rayflow.pipeline.unfinished_tables import UnfinishedRunWarning
+from rayflow.plans.stored import open_plan
+from rayflow.results.unfinished_tables import UnfinishedRunWarning
 from rayflow.storage import lock
 from rayflow.storage.files import write_json
 

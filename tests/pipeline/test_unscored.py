@@ -6,13 +6,13 @@ import json
 
 import pytest
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import ConfigError
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
+from rayflow.publish.export import write_trl
+from rayflow.report.diagnose.command import diagnose
 from rayflow.report.run_report import report
-from rayflow.tools.diagnose.command import diagnose
-from rayflow.tools.export import write_trl
+from rayflow.workflows import job
 from tests.pipeline.conftest import NUM_PROMPTS
 from tests.pipeline.helpers import run_data, tables
 from tests.pipeline.judges import Counting

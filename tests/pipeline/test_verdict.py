@@ -14,8 +14,8 @@ from rayflow.cli.lineage import lineage_lines
 from rayflow.engines.base import Generation
 from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ArtifactError, ConfigError
-from rayflow.pipeline.status import read_status
-from rayflow.tools.lineage import trace
+from rayflow.results.lineage import trace
+from rayflow.results.status import read_status
 
 pytestmark = pytest.mark.long
 SEARCH = {"train.choose": {"scales": [], "limits": {"max_drift": None}}}

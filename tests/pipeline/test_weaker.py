@@ -11,7 +11,7 @@ from rayflow.config import RunConfig
 from rayflow.engines.fake import FakeEngine
 from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.settings import check_method
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from tests.pipeline.helpers import run_data, tables, with_settings
 
 TWO = {"select": {"kind": "all"}, "pair": {"kind": "delta"}}

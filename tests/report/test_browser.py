@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from rayflow.refresh.report.page import page as refresh_page
+from rayflow.report.diagnose.page import write_diagnosis
 from rayflow.report.run_report import write_report
 from rayflow.study.page import write as write_study
-from rayflow.tools.diagnose.page import write_diagnosis
-from tests.refresh.report import test_page as refresh
+from rayflow.workflows.refresh.pages.page import page as refresh_page
 from tests.report import report_example as example
+from tests.results.diagnose import test_page as diagnosis
 from tests.study import example as study
-from tests.tools.diagnose import test_page as diagnosis
+from tests.workflows.refresh.pages import test_page as refresh
 
 pytestmark = pytest.mark.browser
 

@@ -10,14 +10,14 @@ from typing import Any
 
 from rich.console import Console
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.pipeline.execute import Pipeline
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.local import LocalRunner
+from rayflow.plans.run import build_run_plan
 from rayflow.report.run_report import collect
 from rayflow.storage.files import read_json
 from rayflow.terminal.listener import printing_to
+from rayflow.workflows import job
 
 
 def written(path: Path, rows: list[dict[str, Any]]) -> dict[str, str]:

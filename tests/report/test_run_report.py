@@ -16,13 +16,13 @@ from rayflow.core.rows import Row
 from rayflow.errors import ArtifactError
 from rayflow.pairing.first_round import FirstRound
 from rayflow.pipeline.method import Method
-from rayflow.pipeline.plans.run import build_run_plan
-from rayflow.pipeline.rounds.configs import round_config
 from rayflow.pipeline.stages.base import StageContext
+from rayflow.plans.run import build_run_plan
 from rayflow.report.job import timing_of
 from rayflow.report.names import model_name, title_of
 from rayflow.report.training import training_section
 from rayflow.report.win_rate import Endings, cut_share, is_start
+from rayflow.rounds.configs import round_config
 from rayflow.selection.rejection import RejectionSampling
 from rayflow.storage.artifact import Artifact
 from rayflow.training.metrics import logged_steps

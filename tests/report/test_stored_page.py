@@ -11,27 +11,27 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from rayflow.evaluation.human_result import Rating, human_result
 from rayflow.notifications.event import Event, Subject
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.history import entries
-from rayflow.refresh.report import page as refresh_page
 from rayflow.report import evaluation_report, reward_report, run_report
 from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
+from rayflow.report.diagnose.page import write_diagnosis
+from rayflow.report.diagnose.tasks_page import write_tasks
 from rayflow.report.drawing import draw
+from rayflow.report.human import write_human_report
 from rayflow.report.page import Section, render
 from rayflow.report.rounds import write_rounds_report
+from rayflow.results.diagnose.read import TaskDiagnosis
 from rayflow.storage.paths import Place
 from rayflow.study import page as study_page
-from rayflow.tools.diagnose.page import write_diagnosis
-from rayflow.tools.diagnose.read import TaskDiagnosis
-from rayflow.tools.diagnose.tasks_page import write_tasks
-from rayflow.tools.human.page import write_human_report
-from rayflow.tools.human.result import Rating, human_result
-from tests.refresh.report import test_page as refresh
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.history import entries
+from rayflow.workflows.refresh.pages import page as refresh_page
 from tests.report import evaluation_example, report_example, reward_example
+from tests.results.diagnose import test_page as diagnosis
 from tests.stored.conftest import unpack
 from tests.study import example as study
-from tests.tools.diagnose import test_page as diagnosis
+from tests.workflows.refresh.pages import test_page as refresh
 
 
 def rounds(folder: Path) -> Place:

@@ -7,11 +7,11 @@ import pytest
 
 from rayflow.config import PromptSource
 from rayflow.core.rows import Prompt
-from rayflow.refresh.table.recipe import columns_digest
 from rayflow.rewards.functions.parameters import Parameter, Signature
 from rayflow.rewards.verifiers.exact import ExactVerifier
 from rayflow.sources.files import csv_reader
 from rayflow.sources.read import read
+from rayflow.workflows.refresh.table.recipe import columns_digest
 
 
 def arguments(function, row, folder):

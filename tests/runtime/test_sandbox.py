@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from rayflow.runtime import doctor
 from rayflow.runtime.sandbox import client
 from rayflow.runtime.sandbox.client import Limits, Outcome, Program, Sandbox, SandboxError
-from rayflow.tools import doctor
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the sandbox needs Linux")
 seccomp = pytest.importorskip("pyseccomp")

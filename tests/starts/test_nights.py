@@ -16,8 +16,8 @@ from rayflow.config import load_config
 from rayflow.config.load import as_overrides
 from rayflow.config.refresh import RefreshConfig
 from rayflow.errors import ArtifactError, ConfigError
+from rayflow.publish.contents import Wishes, contents_of
 from rayflow.sources.metadata import json_text
-from rayflow.tools.publish.contents import Wishes, contents_of
 from tests.rewards.conftest import pad_is_eos_model  # noqa: F401
 from tests.rewards.test_http import ok, serve  # noqa: F401
 from tests.starts.scripted import WORDS

@@ -20,7 +20,7 @@ import pytest
 from typer.testing import CliRunner
 
 from rayflow.cli.app import app
-from rayflow.pipeline.plans.stored import open_any
+from rayflow.plans.stored import open_any
 from rayflow.storage.lock import folder_lock
 from tests.pipeline.helpers import tables
 from tests.stored.make import MADE_IN

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 import rayflow
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.table.delta import PreferenceTable
 from tests.stored.conftest import User
 
 JOBS = ("finished", "finished-evaluation", "killed-sampling", "killed-training", "killed-on-ray", "reward")

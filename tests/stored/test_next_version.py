@@ -9,9 +9,9 @@ import pyarrow as pa
 import pytest
 
 from rayflow.migrate import schedules, settings
-from rayflow.refresh import execute
-from rayflow.refresh.table import delta as table
 from rayflow.selection.rejection import RejectionSampling
+from rayflow.workflows.refresh import execute
+from rayflow.workflows.refresh.table import delta as table
 from tests.stored.conftest import User, newest_only
 from tests.stored.test_folders import assert_all_stored, holds
 

@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 
 import rayflow
-from rayflow.pipeline.rated_models import raters_objection
-from rayflow.pipeline.result import result_round
-from rayflow.pipeline.rounds.history import read_history
 from rayflow.pipeline.verdict.record import read_verdict
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.reward.serving import in_service
+from rayflow.results.rated_models import raters_objection
+from rayflow.results.result import result_round
+from rayflow.rounds.history import read_history
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.reward.serving import in_service
 from tests.stored.conftest import since
 from tests.stored.make import DAYS, KILLED_AUTO
 from tests.stored.test_folders import history

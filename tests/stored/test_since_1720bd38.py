@@ -7,9 +7,9 @@ import pytest
 import torch
 from transformers import AutoModelForCausalLM
 
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table.delta import PreferenceTable
 from rayflow.sources.logs.ratings import reward_column
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.table.delta import PreferenceTable
 from tests.stored.conftest import since
 from tests.stored.make import DAYS, INIT, SMALL_TICKETS
 from tests.stored.test_folders import assert_all_stored, holds

@@ -6,9 +6,9 @@ from pathlib import Path
 import pyarrow.parquet as pq
 import pytest
 
-from rayflow.refresh import history
-from rayflow.refresh.folder import RefreshFolder
-from rayflow.refresh.table.delta import PreferenceTable
+from rayflow.workflows.refresh import history
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.table.delta import PreferenceTable
 from tests.stored.conftest import since
 from tests.stored.make import DAYS, KILLED_GENERATION
 

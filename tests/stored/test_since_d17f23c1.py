@@ -9,8 +9,8 @@ import torch
 import yaml
 
 import rayflow
-from rayflow.refresh import history as nights
-from rayflow.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh import history as nights
+from rayflow.workflows.refresh.folder import RefreshFolder
 from tests.stored.conftest import since
 from tests.stored.make import DAYS, ERASED, KILLED_ROUNDS, LABELLING
 from tests.stored.test_folders import history

@@ -15,13 +15,13 @@ from rich.console import Console
 from rayflow.errors import ArtifactError, ConfigError, ModelError
 from rayflow.pipeline.checks import capacity
 from rayflow.pipeline.trl_export import trl_rows
+from rayflow.publish import export
 from rayflow.storage.files import read_json, write_json
 from rayflow.study import run_study
 from rayflow.study.configs import Study, load_study
 from rayflow.study.page import collect, write
 from rayflow.study.run_study import StudyRun, _check, dry_run
 from rayflow.terminal.listener import printing_to
-from rayflow.tools import export
 from tests.study.example import result
 from tests.training.test_memory import LLAMA_8B
 

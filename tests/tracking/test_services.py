@@ -22,8 +22,8 @@ from huggingface_hub.errors import RepositoryNotFoundError
 from rayflow.config import RunConfig
 from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.tracking import Tracking
+from rayflow.plans.run import build_run_plan
 from rayflow.storage.files import read_json
 from rayflow.tracking.base import TrackedRun, Tracker
 from rayflow.tracking.trackio import Trackio

@@ -19,10 +19,10 @@ from rayflow.core.options import KindOptions
 from rayflow.core.registry import FAMILIES
 from rayflow.errors import ConfigError, MissingPackageError
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.progress.events import OptimizerStep
 from rayflow.pipeline.run_dir import run_name
 from rayflow.pipeline.tracking import FILE, Tracking
+from rayflow.plans.run import build_run_plan
 from rayflow.storage.files import read_json
 from rayflow.terminal.listener import printing_to
 from rayflow.tracking.base import TrackedRun

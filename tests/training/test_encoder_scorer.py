@@ -7,15 +7,15 @@ import pytest
 import torch
 from transformers import AutoConfig, AutoModelForMaskedLM, AutoModelForSequenceClassification, AutoTokenizer
 
-from rayflow import job
 from rayflow.config.reward import RewardConfig
 from rayflow.core.rows import Encoded, Example
-from rayflow.pipeline.plans.reward import build_reward_plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.reward_model import JudgedRow
+from rayflow.plans.reward import build_reward_plan
 from rayflow.rewards.classifier.input_format import detect_format
 from rayflow.training.pack import pack
 from rayflow.training.scorers import EncoderScorer, load_encoder
+from rayflow.workflows import job
 from tests.pipeline.reward_helpers import reward_settings
 from tests.rewards.conftest import save_encoder
 

@@ -12,9 +12,8 @@ import pytest
 import torch
 from rich.console import Console
 
-from rayflow import job as jobs
 from rayflow.config import RunConfig
-from rayflow.pipeline.stored_config import stored_config
+from rayflow.results.stored_config import stored_config
 from rayflow.runtime.gpu_specs import GIB
 from rayflow.terminal.listener import printing_to
 from rayflow.training import memory_choice
@@ -30,6 +29,7 @@ from rayflow.training.metrics import read_metrics
 from rayflow.training.options import CHOSEN, TrainOptions
 from rayflow.training.out_of_memory import GpuMemoryError, train_within_memory
 from rayflow.training.worker_memory import expandable_segments, reporting_out_of_memory
+from rayflow.workflows import job as jobs
 from tests.test_whole import prompt_file, small_settings  # noqa: F401
 from tests.training.helpers import reproducible, small_job, write_random_groups
 from tests.training.small_gpu import MESSAGE, use_small_gpu

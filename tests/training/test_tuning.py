@@ -2,8 +2,8 @@
 
 import pytest
 
-from rayflow.refresh.history import TrainingResult
 from rayflow.training.tuning import next_tuning
+from rayflow.workflows.refresh.history import TrainingResult
 
 
 @pytest.mark.parametrize(

@@ -14,13 +14,13 @@ from rayflow.core.formatting import duration
 from rayflow.engines.base import Generation
 from rayflow.engines.fake import FakeEngine
 from rayflow.errors import StageError
-from rayflow.pipeline.rounds.history import read_history
 from rayflow.pipeline.run_dir import locked
 from rayflow.report.rounds import write_rounds_report
+from rayflow.rounds.history import read_history
 from rayflow.runtime.threads import event_loop_hidden
 from rayflow.training.dataset import GroupFile
-from tests.refresh.test_recovery import Daily
 from tests.viewer.test_browser import browser, expect, visit  # noqa: F401
+from tests.workflows.refresh.test_recovery import Daily
 
 pytestmark = [pytest.mark.browser, pytest.mark.long]
 

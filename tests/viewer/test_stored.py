@@ -10,8 +10,8 @@ from dataclasses import replace
 
 import pytest
 
-from rayflow.refresh.folder import RefreshFolder
 from rayflow.storage.paths import copy
+from rayflow.workflows.refresh.folder import RefreshFolder
 from tests.buckets.conftest import bucket, no_credentials, proxy, s3_port, scheme  # noqa: F401
 from tests.stored.bucket import environment
 from tests.stored.conftest import VERSIONS, unpack

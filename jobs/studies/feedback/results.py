@@ -17,8 +17,8 @@ from jobs.studies.plot import Panel, plot
 from rayflow.core.rows import Candidates, Prompt, Scores
 from rayflow.models.loading import load_model
 from rayflow.pipeline.plan import committed_stage
-from rayflow.pipeline.rounds.history import round_folders
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.rounds.history import round_folders
 from rayflow.storage.artifact import each_shard
 from rayflow.training.pack import pack
 from rayflow.training.scorers import ResponseScorer

@@ -13,8 +13,8 @@ import numpy as np
 from rayflow.core.rows import Responses
 from rayflow.core.stats import bootstrap_mean
 from rayflow.errors import RayflowError
-from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.plans.stored import open_plan
 from rayflow.rewards.base import scored
 from rayflow.rewards.verifiers.math import MathVerifier
 from rayflow.rewards.verifiers.math_extraction import find_answer

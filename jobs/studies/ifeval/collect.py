@@ -16,8 +16,8 @@ from typing import Any
 
 from rayflow.core.rows import Responses
 from rayflow.errors import RayflowError
-from rayflow.pipeline.plans.stored import open_any
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.plans.stored import open_any
 
 
 def responses(run: Path, side: str, model: str) -> Iterator[dict[str, Any]]:

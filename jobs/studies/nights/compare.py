@@ -15,9 +15,9 @@ from rayflow.config import RunConfig, load_config
 from rayflow.core.options import build
 from rayflow.core.rows import Prompt, cut_short
 from rayflow.models.chat.template import prompt_token_ids
-from rayflow.refresh import history
-from rayflow.refresh.folder import RefreshFolder
 from rayflow.rewards.base import close_reward, scores_of
+from rayflow.workflows.refresh import history
+from rayflow.workflows.refresh.folder import RefreshFolder
 
 _STUDIES = Path(__file__).parents[1]
 

@@ -10,9 +10,9 @@ from typing import Any
 
 from rayflow.config.study import StudyConfig
 from rayflow.core.rows import Responses
-from rayflow.pipeline.plans.stored import open_any
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.search import candidates_of
+from rayflow.plans.stored import open_any
 from rayflow.storage.artifact import each_shard
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place

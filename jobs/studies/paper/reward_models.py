@@ -13,8 +13,8 @@ import numpy as np
 from jobs.studies.webnlg.measures import balanced_chrf
 from rayflow.core.rows import Responses, Scores
 from rayflow.core.schema import view
-from rayflow.pipeline.plans.stored import open_any
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.plans.stored import open_any
 from rayflow.storage.artifact import each_shard
 from rayflow.study.results import interval
 

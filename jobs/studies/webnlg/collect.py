@@ -15,8 +15,8 @@ from pathlib import Path
 
 from rayflow.core.rows import Responses
 from rayflow.errors import RayflowError
-from rayflow.pipeline.plans.stored import open_any
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.plans.stored import open_any
 
 
 def responses(evaluation: Path, model: str) -> Iterator[dict[str, str]]:

@@ -30,7 +30,7 @@ FEWEST_ROWS = 40
 """A fraction of fewer rows than this says too little about the rest of a source."""
 TRIAL_RESPONSES = ("The answer is 1.", "1")
 _SHOWN = 3
-_REFRESH_LAYOUTS = "rayflow.refresh."
+_REFRESH_LAYOUTS = "rayflow.workflows.refresh."
 
 
 @dataclass(frozen=True)

@@ -37,6 +37,7 @@ from rayflow.pipeline.verdict.comparison import (
     without_response,
 )
 from rayflow.rewards.base import reward_needs
+from rayflow.runtime.waiting import notify
 from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.files import replacing
 from rayflow.storage.paths import Place, local
@@ -160,7 +161,7 @@ def _sides(
     for own, result in outcomes:
         key, row = own.prompt_id, _only(Answers, own)
         if isinstance(result, Failure):
-            print(f"Validation prompt {key} counts as the lowest reward: {result.detail}", flush=True)
+            notify(f"Validation prompt {key} counts as the lowest reward: {result.detail}")
             policy.failed[key] = row
         elif isinstance(result, ComparedVerdict):
             judged[key], policy.scored[key] = result, with_reward(row, result.policy_rewards)

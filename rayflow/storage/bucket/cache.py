@@ -14,7 +14,6 @@ import hashlib
 import json
 import os
 import shutil
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -22,6 +21,7 @@ from pathlib import Path
 from rayflow.core.formatting import duration, memory
 from rayflow.errors import STORAGE_ERRORS, ArtifactError
 from rayflow.runtime.threads import for_all
+from rayflow.runtime.waiting import notify
 from rayflow.storage.bucket.path import Bucket, Entry
 
 IN_USE_S = 3600.0
@@ -130,7 +130,7 @@ def _with_progress(source: Bucket, entry: Entry) -> Iterator[bytes]:
             last, rate = now, done / (now - begin)
             left = duration((entry.st_size - done) / rate)
             told = f"{memory(done)} of {memory(entry.st_size)} ({memory(rate)}/s, {left} left)"
-            print(f"  fetching {source}: {told}", file=sys.stderr, flush=True)
+            notify(f"  fetching {source}: {told}")
 
 
 def _make_room(notes: Path, source: Bucket, size: int) -> None:

@@ -6,12 +6,11 @@ import math
 import os
 import random
 import re
-import sys
 from time import monotonic
 
 from rayflow.errors import BucketError, ConfigError
 from rayflow.redaction import hide
-from rayflow.runtime.waiting import pause
+from rayflow.runtime.waiting import notify, pause
 
 WAIT_VARIABLE = "RAYFLOW_BUCKET_WAIT_S"
 DEFAULT_WAIT_S = 900.0
@@ -83,9 +82,7 @@ class Attempts:
             ) from None
         if self._failures == _MIN_ATTEMPTS and self._since not in _REPORTED:
             _REPORTED.add(self._since)
-            print(
-                f"{self._bucket} is unavailable ({cause}). Retrying for up to {left:.0f} s.", file=sys.stderr
-            )
+            notify(f"{self._bucket} is unavailable ({cause}). Retrying for up to {left:.0f} s.")
         seconds = min(_LONGEST_PAUSE_S, 2.0 ** min(self._failures - _MIN_ATTEMPTS, 10))
         try:
             pause(min(left, seconds * _JITTER.uniform(0.5, 1.0)))

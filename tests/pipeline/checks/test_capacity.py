@@ -14,7 +14,6 @@ import pytest
 import yaml
 from rich.console import Console
 
-from rayflow import job
 from rayflow.config import PromptSource, RunConfig, override
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.errors import ConfigError
@@ -26,13 +25,14 @@ from rayflow.pipeline.checks import (
     row_counts,
     training_plan,
 )
-from rayflow.pipeline.plans.evaluation import build_evaluation_plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.runners.ray import nodes as ray_gpus
+from rayflow.plans.evaluation import build_evaluation_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.runtime.gpu_specs import GIB, Gpu
 from rayflow.terminal.listener import printing_to
 from rayflow.training.activations import Activations
 from rayflow.training.memory import CHOSEN, ModelSize, state_bytes
+from rayflow.workflows import job
 from tests.pipeline.conftest import prompt_file, settings  # noqa: F401
 from tests.training.test_memory import LLAMA_8B, LLAMA_8B_CONFIG, LLAMA_70B
 

@@ -9,7 +9,7 @@ from rayflow.core.events import emit_all
 from rayflow.errors import ConfigError
 from rayflow.pipeline.checks.devices import check_devices
 from rayflow.pipeline.checks.dry_run import plan_findings
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.terminal.listener import printing_to
 from tests.pipeline.checks.test_capacity import on_gpus  # noqa: F401
 

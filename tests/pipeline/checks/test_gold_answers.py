@@ -7,8 +7,8 @@ import yaml
 
 from rayflow.core.rows import Prompt
 from rayflow.errors import DataError, StageError
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.benchmark import original
+from rayflow.plans.run import build_run_plan
 from rayflow.rewards.verifiers.choice import ChoiceVerifier
 from tests.endpoints.job import invoke
 from tests.pipeline.helpers import with_settings

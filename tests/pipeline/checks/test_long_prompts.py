@@ -8,7 +8,7 @@ import rayflow
 from rayflow.config import RunConfig
 from rayflow.errors import DataError
 from rayflow.pipeline.checks.data import look_at
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 
 
 def settings(folder, model, num_long):

@@ -17,9 +17,9 @@ from rayflow.config.evaluate import EvaluateConfig
 from rayflow.errors import ConfigError, DataError, ModelError, StageError
 from rayflow.pipeline.checks.models import unseen_models
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.plans.evaluation import build_evaluation_plan
-from rayflow.pipeline.plans.run import build_run_plan
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.plans.evaluation import build_evaluation_plan
+from rayflow.plans.run import build_run_plan
 from tests.conftest import build_tiny_model
 from tests.models.checkpoints import rewrite
 from tests.pipeline.helpers import run_data

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from rayflow import job
 from rayflow.config import RunConfig
 from rayflow.errors import DataError
 from rayflow.terminal.listener import printing_to
+from rayflow.workflows import job
 from tests.rewards.conftest import (  # noqa: F401
     TEMPLATE,
     chat_model,

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from rayflow import job
 from rayflow.config import RunConfig, load_config
 from rayflow.pipeline.checks.settings import unread_settings
 from rayflow.terminal.listener import printing_to
+from rayflow.workflows import job
 
 PROMPTS = {"path": "held-out.jsonl"}
 GIVEN = {"source": "direct", "select": None, "pair": None}

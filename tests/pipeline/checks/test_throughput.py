@@ -24,7 +24,7 @@ from rayflow.models.kv_cache import cache_of
 from rayflow.pipeline import placement
 from rayflow.pipeline.checks import capacity, capacity_table, row_counts
 from rayflow.pipeline.checks.throughput import Sampler, shard_size_for
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from rayflow.runtime.gpu_specs import GIB, KNOWN
 from rayflow.terminal.listener import printing_to
 from rayflow.training.memory import ModelSize

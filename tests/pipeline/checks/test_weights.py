@@ -11,7 +11,7 @@ from rayflow.config import RunConfig
 from rayflow.errors import ModelError
 from rayflow.pipeline.checks.models import check_served
 from rayflow.pipeline.checks.preflight import preflight
-from rayflow.pipeline.plans.run import build_run_plan
+from rayflow.plans.run import build_run_plan
 from tests.models.checkpoints import changed_copy, renamed, save_adapter, without
 from tests.pipeline.checks.test_preflight import check
 

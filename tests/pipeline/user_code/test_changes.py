@@ -11,14 +11,14 @@ import yaml
 
 import rayflow
 from rayflow.errors import ArtifactError, RayflowError, StageError
-from rayflow.pipeline.plans.stored import open_plan
 from rayflow.pipeline.runners.local import LocalRunner
+from rayflow.plans.stored import open_plan
 from rayflow.storage.files import read_json
 from rayflow.study.configs import load_study
 from rayflow.study.run_study import StudyRun, dry_run
 from tests.pipeline.outage import Outage
 from tests.pipeline.user_code.conftest import Project
-from tests.refresh.conftest import DAYS, Nightly
+from tests.workflows.refresh.conftest import DAYS, Nightly
 
 SOURCE = """
 from my_scale import SCALE

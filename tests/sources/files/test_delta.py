@@ -10,9 +10,9 @@ from deltalake import DeltaTable, write_deltalake
 from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig
 from rayflow.errors import DataError
-from rayflow.refresh.corrections import stamp_of
-from rayflow.refresh.days import has_prompts
 from rayflow.sources.files.locate import read_rows
+from rayflow.workflows.refresh.corrections import stamp_of
+from rayflow.workflows.refresh.days import has_prompts
 
 VECTORS, MAPPING = {"delta.enableDeletionVectors": "true"}, {"delta.columnMapping.mode": "name"}
 DAY = "2026-11-20"

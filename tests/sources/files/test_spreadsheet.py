@@ -10,10 +10,10 @@ import xlsxwriter
 from rayflow.config import PromptSource
 from rayflow.core.rows import Example, Failure, Prompt
 from rayflow.errors import DataError
-from rayflow.generation.workbook import write_workbook
 from rayflow.sources.files.locate import read_rows
 from rayflow.sources.files.number_formats import formatted
 from rayflow.sources.read import read
+from rayflow.workflows.generation.workbook import write_workbook
 
 
 @pytest.mark.parametrize(

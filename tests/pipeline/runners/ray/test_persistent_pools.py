@@ -8,8 +8,8 @@ from collections import Counter
 import pyarrow.parquet as pq
 import pytest
 
-from rayflow.pipeline.rounds.history import read_history
 from rayflow.pipeline.runners.executors import read_executors
+from rayflow.rounds.history import read_history
 from tests.readme import ROOT
 
 pytestmark = [pytest.mark.long, pytest.mark.trainer]

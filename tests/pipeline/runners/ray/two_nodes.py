@@ -10,7 +10,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from tests.pipeline.rounds.scripted import Scripted, scripted_job
+from tests.rounds.scripted import Scripted, scripted_job
 
 EVENTS = "RAYFLOW_TEST_EVENTS"
 

@@ -1,1 +1,0 @@
-"""The parts of a job of rounds. The loop that uses them is `rayflow.rounds`."""

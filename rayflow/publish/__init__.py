@@ -1,0 +1,1 @@
+"""Taking results away: exported pairs, a merged adapter, and uploads to the Hugging Face Hub."""

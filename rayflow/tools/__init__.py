@@ -1,1 +1,0 @@
-"""Commands that look at what is stored, and at this machine."""

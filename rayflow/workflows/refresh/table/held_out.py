@@ -1,0 +1,139 @@
+"""The prompts that decide a promotion. They stay out of the table, since training on them would inflate a win rate.
+
+With daily files, `held-out/DATE.jsonl` keeps each day's held-out rows, and later gates use them too.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Collection, Iterable, Iterator
+from itertools import chain, islice
+
+from rayflow.config import PromptSource
+from rayflow.config.refresh import INITIAL_DAY, RefreshConfig, for_date
+from rayflow.core.rows import Failure, Prompt
+from rayflow.errors import DataError
+from rayflow.sources.read import read
+from rayflow.storage.artifact import fingerprint
+from rayflow.storage.files import replacing
+from rayflow.storage.paths import Place, names_in
+from rayflow.workflows.refresh.corrections import with_first_template
+from rayflow.workflows.refresh.days import Days, has_prompts, has_rows
+from rayflow.workflows.refresh.folder import RefreshFolder
+from rayflow.workflows.refresh.table.deleted import DeletedRows, text_key
+from rayflow.workflows.refresh.todo import line, read_back, todo_source
+
+HELD_OUT, DELETED = "in prompts.evaluation", "deleted from the table"
+
+
+def without_held_out(
+    rows: Iterable[Prompt | Failure], config: RefreshConfig, folder: RefreshFolder, kept: Collection[str]
+) -> Iterator[Prompt | Failure]:
+    """The rows, with a `Failure` in place of each held-out or deleted prompt. The ids in `kept` are never held out."""
+    source, reasons = config.prompts.evaluation, dict[str, str]()
+    if config.refresh.promote is not None and source is not None:
+        earlier = (row for day in stored_days(folder) for row in read_back(day_file(folder, day)))
+        reasons = dict.fromkeys(map(text_key, chain(_usable(source), earlier)), HELD_OUT)
+    deleted = DeletedRows(folder.deleted_keys())
+    for row in rows:
+        reason = reasons.get(text_key(row)) if reasons and isinstance(row, Prompt) else None
+        if isinstance(row, Prompt) and row in deleted:
+            reason = DELETED
+        if reason is None or (reason == HELD_OUT and row.prompt_id in kept):
+            yield row
+        else:
+            yield Failure(prompt_id=row.prompt_id, reason=reason, detail=config.prompts.train.name)
+
+
+def store_held_out(
+    config: RefreshConfig, folder: RefreshFolder, days: Days, table: Iterable[Prompt]
+) -> list[str]:
+    """Keep the held-out rows of the days that a night reads, and of earlier days that have no copy yet.
+
+    A prompt that is in the `table` has trained, and is skipped. Returns a warning for each unreadable file.
+    """
+    trained, deleted, warnings = set(map(text_key, table)), DeletedRows(folder.deleted_keys()), []
+    uncopied = {INITIAL_DAY, *folder.finished_days()}.difference(stored_days(folder))
+    configs = {day: with_first_template(config, folder, day) for day in uncopied} | days.configs
+    folder.held_out.mkdir(exist_ok=True)
+    for day, own in configs.items():
+        source = for_date(own, day).prompts.evaluation
+        assert source is not None
+        try:
+            if has_prompts(source):
+                rows = (row for row in _usable(source) if text_key(row) not in trained and row not in deleted)
+                write_rows(day_file(folder, day), rows)
+            elif day in days.sources and source.name == days.sources[day].name:
+                write_rows(day_file(folder, day), ())
+        except DataError as error:
+            warnings.append(f"The held-out rows of {day} cannot be read. {error}")
+    return warnings
+
+
+def with_held_out_pool(config: RefreshConfig, folder: RefreshFolder, version: int) -> RefreshConfig:
+    """The configuration that evaluates a version's model on its day's held-out rows, and on earlier ones."""
+    assert config.refresh.promote is not None
+    discarded = {day for each in folder.discarded().values() for day in each["days"] if not folder.day(day)}
+    last = max(record.date for record in folder.records() if record.version <= version)
+    days = [day for day in stored_days(folder)[::-1] if day <= last and day not in discarded]
+    if not days:
+        return config
+    seen, bound = set[str](), config.refresh.promote.max_held_out
+    rows = list(_unseen(folder, days[:1], seen))
+    # Half are the newest, so that a new topic counts at once. The others are a sample that changes slowly.
+    earlier = _unseen(folder, days[1:], seen)
+    rows += islice(earlier, bound // 2)
+    rows += heapq.nsmallest(bound - bound // 2, earlier, key=lambda row: row.prompt_id)
+    if not rows:
+        return config
+    return _with_source(config, "evaluation", rows, folder.pool(version))
+
+
+def without_deleted(config: RefreshConfig, folder: RefreshFolder, version: int) -> RefreshConfig:
+    """The configuration whose training copies no deleted row from the files of held-out prompts."""
+    if not (keys := folder.deleted_keys()):
+        return config
+    deleted = DeletedRows(keys)
+    for part in ("evaluation", "validation"):
+        source = getattr(config.prompts, part)
+        rows = list(_usable(source)) if source and has_rows(source) else []
+        if any(row in deleted for row in rows):
+            config = _with_source(
+                config, part, [row for row in rows if row not in deleted], folder.pool(version)
+            )
+    return config
+
+
+def _with_source(config: RefreshConfig, part: str, rows: list[Prompt], pool: Place) -> RefreshConfig:
+    path = pool / f"held-out-{fingerprint({'rows': list(map(line, rows))})[:8]}.jsonl"
+    if not path.exists():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_rows(path, rows)
+    source = PromptSource.model_validate(todo_source(path))
+    return config.model_copy(update={"prompts": config.prompts.model_copy(update={part: source})})
+
+
+def stored_days(folder: RefreshFolder) -> list[str]:
+    """In order."""
+    return sorted(name.removesuffix(".jsonl") for name in names_in(folder.held_out) if name[0].isdigit())
+
+
+def day_file(folder: RefreshFolder, day: str) -> Place:
+    return folder.held_out / f"{day}.jsonl"
+
+
+def write_rows(path: Place, rows: Iterable[Prompt]) -> None:
+    with replacing(path) as pending, pending.open("w", encoding="utf-8") as file:
+        file.writelines(map(line, rows))
+
+
+def _usable(source: PromptSource) -> Iterator[Prompt]:
+    return (row for row in read(source, Prompt) if isinstance(row, Prompt))
+
+
+def _unseen(folder: RefreshFolder, days: list[str], seen: set[str]) -> Iterator[Prompt]:
+    for day in days:
+        for row in read_back(day_file(folder, day)):
+            if row.prompt_id not in seen:
+                seen.add(row.prompt_id)
+                yield row

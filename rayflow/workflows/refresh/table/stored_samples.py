@@ -1,0 +1,124 @@
+"""Responses that a table or an earlier attempt holds, as rows for the sample stage of a new attempt.
+
+The table has the texts and lengths of responses, but no token ids. Scoring, selection and pairing need no more. Their
+place is taken by negative ids, which no model accepts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from rayflow.core.rows import Candidates
+from rayflow.core.schema import from_table
+from rayflow.pipeline.plan import stored_stages
+from rayflow.pipeline.stages.sample import SampleStage
+from rayflow.storage.artifact import Artifact
+from rayflow.storage.files import write_json
+from rayflow.storage.paths import names_in
+from rayflow.workflows.refresh.table.changes import (
+    EARLIER,
+    Attempt,
+    Base,
+    Request,
+    known_rows,
+    oldest_off_policy,
+)
+from rayflow.workflows.refresh.table.recipe import Recipe
+
+SAMPLE_COLUMNS = ("prompt_id", "responses", "logprobs", "finish_reasons", "seed", "thoughts", "num_tokens")
+
+
+def stored_rows(
+    attempt: Attempt, base: Base, request: Request, stage: SampleStage, wanted: set[str]
+) -> Iterator[list[Any]]:
+    """Batches of rows that today's sampling settings made, with today's policy or one that was in service before.
+
+    Each of `wanted` is taken once.
+    """
+    left, recipe, earlier = set(wanted), attempt.recipe, attempt.earlier_policies()
+    known = (
+        known_rows(base.table, base.latest, recipe, (), request.earlier_policies) if request.resample else {}
+    )
+    resampled = oldest_off_policy(known, request.resample)
+
+    def is_reusable(row: dict[str, Any]) -> bool:
+        made_by = _recipe(row)
+        if made_by.identity()["policy"] in request.earlier_policies and row["prompt_id"] not in resampled:
+            made_by = replace(made_by, policy=recipe.policy)
+        return row["prompt_id"] in left and _samples_alike(recipe, made_by)
+
+    rows: list[Any]
+    for version in base.reusable if left else ():
+        # A night's prompts are few beside the table's, and a row costs far more as Python objects.
+        is_left = pc.field("prompt_id").isin(pa.array(list(left), pa.string()))
+        for batch in base.table.batches(version, [*SAMPLE_COLUMNS, *recipe.to_dict()], is_left):
+            rows = list(filter(is_reusable, batch.to_pylist()))
+            earlier |= {
+                row["prompt_id"]: row["policy"] for row in rows if not _samples_alike(recipe, _recipe(row))
+            }
+            left -= {row["prompt_id"] for row in rows}
+            yield from filter(None, [[candidates_of(row, stage) for row in rows]])
+    if earlier:
+        write_json(attempt.folder / EARLIER, earlier)
+    for artifact in () if base.is_suspect else _earlier_samples(attempt):
+        for index in sorted(artifact.shards.committed()) if left else ():
+            rows = [
+                row for row in from_table(artifact.shards.read(index), stage.writes) if row.prompt_id in left
+            ]
+            left -= {row.prompt_id for row in rows}
+            yield from filter(None, [rows])
+
+
+def with_policies(rows: pa.Table, policies: dict[str, str]) -> pa.Table:
+    """A table's new rows, in which reused responses name the model that has sampled them."""
+    pairs = zip(rows.column("prompt_id").to_pylist(), rows.column("policy").to_pylist(), strict=True)
+    column = pa.array([policies.get(key, today) for key, today in pairs], pa.string())
+    return rows.set_column(rows.schema.get_field_index("policy"), rows.schema.field("policy"), column)
+
+
+def _earlier_samples(attempt: Attempt) -> Iterator[Artifact]:
+    """The sample stages that retention has kept: those of failed rows, and of attempts that were given up."""
+    for name in sorted(names_in(attempt.folder.parent), reverse=True):
+        other = Attempt(attempt.folder.parent / name)
+        stages = stored_stages(other.run).get("sample") if other.name != attempt.name else None
+        is_alike = stages and other.plan is not None and _samples_alike(attempt.recipe, other.recipe)
+        if stages and is_alike and not other.earlier_policies():
+            yield Artifact(stages[-1])
+
+
+def _recipe(row: dict[str, Any]) -> Recipe:
+    return Recipe(**{each.name: row[each.name] for each in fields(Recipe)})
+
+
+def _samples_alike(one: Recipe, other: Recipe) -> bool:
+    return one.changed_part(other) not in ("policy", "sampling")
+
+
+def candidates_of(row: dict[str, Any], stage: SampleStage) -> Candidates:
+    """The first draw of a table's row. Further draws depend on the rewards, and are made again if they are needed."""
+    n = min(stage.sampling.num_candidates, len(row["responses"]))
+    thoughts = tuple((row["thoughts"] or [""] * n)[:n])
+    # Pairing tells equal thoughts by their ids, so each text gets one id of its own.
+    prefixes = [[-2 - thoughts.index(text)] if text else [] for text in thoughts]
+    lengths = zip(prefixes, row["num_tokens"], strict=False)
+    columns = {
+        "prompt_id": row["prompt_id"],
+        "prompt_token_ids": np.array([-1], np.int32),
+        "responses": tuple(row["responses"][:n]),
+        "token_ids": tuple(np.array(prefix + [-1] * length, np.int32) for prefix, length in lengths),
+        "logprobs": np.array(row["logprobs"][:n], np.float32),
+        "finish_reasons": tuple(row["finish_reasons"][:n]),
+        "seed": row["seed"],
+    }
+    if stage.chat.thoughts:
+        columns |= {"thoughts": thoughts, "thought_tokens": np.array(list(map(len, prefixes)), np.int32)}
+    if stage.origin is not None:
+        columns |= {"origins": (stage.origin.name,) * n, "origin_models": (Path(stage.model).name,) * n}
+    return stage.writes(**columns)  # type: ignore[return-value]
