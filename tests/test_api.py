@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import builtins
-import importlib
-import inspect
 import io
 import os
 import subprocess
@@ -47,11 +45,7 @@ def test_importing_it_loads_nothing_heavy() -> None:
 def test_no_module_takes_the_name_of_a_function() -> None:
     """Importing a module of the package sets it as an attribute there, also over a function."""
     modules = {path.stem for path in Path(rayflow.__file__).parent.iterdir()}
-    assert modules & set(rayflow.__all__) == {
-        "refresh"
-    }  # that package is imported before the function is set
-    importlib.import_module("rayflow.workflows.refresh.pages.page")
-    assert inspect.isfunction(rayflow.refresh)
+    assert modules & set(rayflow.__all__) == set()
 
 
 def test_a_run_from_a_file_gives_a_model_and_a_report_and_goes_on(

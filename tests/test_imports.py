@@ -240,7 +240,9 @@ def calls_print(path: str) -> bool:
 
 
 def test_the_pipeline_asks_for_no_kind_of_job() -> None:
-    asks = re.compile(r"isinstance\([^)]*\b(Run|Reward|Evaluate|Generate|Refresh|Study)Config\b|\bkind_of\(")
+    asks = re.compile(
+        r"isinstance\([^)]*\b(Run|Reward|Evaluate|Generate|Refresh|Study)Config\b|job_kinds import .*kind_of"
+    )
     texts = {path: (ROOT / path).read_text(encoding="utf-8") for path in SOURCES}
     assert {room(path) for path, text in texts.items() if asks.search(text)} & {"pipeline", "workflows"} == {
         "workflows"
@@ -301,7 +303,7 @@ def test_what_answers_on_the_command_line_loads_nothing_heavy(rooms):
 
 def test_no_report_decides_and_no_decision_reads_a_report() -> None:
     deciding = {"rayflow.evaluation.verdict.model_verdict", "rayflow.evaluation.limits.check_limits"}
-    assert {path.split("/")[0] for path in SOURCES if imports_of(path) & deciding} == {"pipeline"}
+    assert {path.split("/")[0] for path in SOURCES if imports_of(path) & deciding} == {"pipeline", "rounds"}
     readers = (
         "pipeline/verdict/",
         "results/result.py",

@@ -30,7 +30,7 @@ def publish_notices(logs: Place) -> None:
 
 
 @contextmanager
-def relayed_notices(logs: Place, show: Callable[[str], object] = print) -> Iterator[None]:
+def relayed_notices(logs: Place, show: Callable[[str], object]) -> Iterator[None]:
     """On the driver: show the notices that workers publish during the block, equal ones once."""
 
     def take() -> list[str]:

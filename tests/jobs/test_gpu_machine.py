@@ -29,7 +29,7 @@ def machine(tmp_path, monkeypatch):
             raise RuntimeError("The NVIDIA driver on your system is too old")
         return gpu
 
-    for module in ("quickstart", "pipeline.stages.sample", "tools.doctor"):
+    for module in ("quickstart", "pipeline.stages.sample", "runtime.doctor"):
         monkeypatch.setattr(f"rayflow.{module}.is_installed", lambda name: name == "vllm")
     for module in (nvidia, doctor):
         monkeypatch.setattr(module, "find_driver", lambda: nvidia.Driver(gpu.driver, (gpu.name,)))

@@ -9,7 +9,6 @@ import pytest
 
 from rayflow.config import load_config
 from rayflow.errors import ConfigError
-from rayflow.plans.run import build_run_plan
 from rayflow.report.run_report import report
 from rayflow.results.diagnose.read import diagnose_run
 from rayflow.selection.beta import estimate
@@ -83,7 +82,7 @@ def test_another_selection_solves_it_anew_or_takes_a_number(settings: dict) -> N
 
 def test_a_nightly_refresh_wants_a_number(settings: dict) -> None:
     with pytest.raises(ConfigError, match=r"select.beta: give it as a number, or as auto"):
-        settings_of(build_run_plan(with_settings(settings, select=TARGET)))
+        settings_of(with_settings(settings, select=TARGET))
 
 
 @pytest.mark.parametrize(

@@ -158,7 +158,7 @@ def test_a_rewards_error_counts_against_a_checkpoint(
     judge = ProxyJudge(tmp_path / "rows.parquet", engine, sampling, reward, seed=1, max_failed_fraction=0.5)
     assert judge(Path(tiny_model), 0, 1) == (1.0, 2, 3)  # two ties and a loss
     assert (
-        capsys.readouterr().out == "Validation prompt 3 counts as the lowest reward: KeyError: 'number 3'\n"
+        capsys.readouterr().err == "Validation prompt 3 counts as the lowest reward: KeyError: 'number 3'\n"
     )
 
 

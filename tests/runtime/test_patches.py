@@ -22,7 +22,7 @@ def test_a_patch_lasts_for_its_block():
 def test_a_patch_that_no_longer_fits_warns_with_the_version_and_the_consequence(target, capsys):
     with patched(target, lambda function: function, "Nodes may stay idle."):
         pass
-    assert f"json {json.__version__} has no" in (warning := capsys.readouterr().out)
+    assert f"json {json.__version__} has no" in (warning := capsys.readouterr().err)
     assert "Nodes may stay idle." in warning
 
 

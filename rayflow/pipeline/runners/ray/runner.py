@@ -18,6 +18,7 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayflow.config import ComputeOptions, PoolOptions
 from rayflow.config.run import WorkerRange
+from rayflow.core.events import inform, with_listeners
 from rayflow.errors import StageError
 from rayflow.pipeline.placement import OTHER_MACHINES, check_groups, machine, models_on_cpus, shortages
 from rayflow.pipeline.progress.workers import HEARTBEATS
@@ -90,7 +91,7 @@ class RayRunner:
         """
         log = self._quiet.enter_context(LogFile(self._logs / "driver.log"))
         self._quiet.enter_context(stderr_to(log))
-        self._quiet.enter_context(relayed_notices(self._logs))
+        self._quiet.enter_context(relayed_notices(self._logs, with_listeners(inform)))
         if not ray.is_initialized():
             if not self._elsewhere:
                 make_private_token()
