@@ -48,7 +48,7 @@ class Event:
         exit_code: of the command; None while it runs, and where it is not known.
         seconds: for how long the job had run.
         report: the job's page.
-        details: the job's numbers, as JSON values. The `page` of a summary is not sent, since it quotes responses.
+        details: the job's numbers, as JSON values.
         occurrence: equal for two reports of the same fact, of which a recipient gets only the first.
         time: Unix time.
     """
@@ -94,7 +94,7 @@ class Event:
             "host": socket.gethostname(),
             "directory": None if subject.directory is None else str(subject.directory),
             "report": None if self.report is None else str(self.report),
-            "details": {key: value for key, value in self.details.items() if key != "page"},
+            "details": dict(self.details),
         }
         return {key: _sanitized(value) for key, value in payload.items()}
 

@@ -1,9 +1,8 @@
 """The one model of a page. Runs, rounds, evaluations, nights, studies, diagnoses and ratings each build a `Page`.
 
-A page has a lead, headline cards, notes, and one list of sections. All of it is stored in the summary, under the key
-`page`, and `render` makes the HTML from that summary alone. Each section is a template in `templates/`. It takes its
-numbers from the summary's other keys. Its charts and example responses are values of its own, under `page`, which
-notifications omit.
+A page has a lead, headline cards, notes, and one list of sections. Each section is a template in `templates/`, with
+numbers from the summary. The page's content, with its charts and example responses, is stored next to the summary,
+which people share and notifications send. `render` makes the HTML from these two files alone.
 
 To add a line to a run's report, find its section in `run_report.sections`. Add the number to that section's part of
 the summary (`training_summary`, for instance), and the sentence to its template (`templates/run/training.html.j2`).
@@ -34,7 +33,7 @@ if TYPE_CHECKING:
     from jinja2 import Environment
     from markupsafe import Markup
 
-PAGE, SUMMARY = "report.html", "summary.json"
+PAGE, SUMMARY, CONTENT = "report.html", "summary.json", "report.page.json"
 SCHEMA_VERSION = 1
 """Of every `summary.json`: its keys are stable within one, and absent numbers are null."""
 
@@ -120,40 +119,43 @@ class Page:
     summary_file: str = SUMMARY
     reloads: bool = False
 
-    def summary_text(self) -> str:
-        """The content of the summary's file."""
-        own = {
-            each.name: _as_json(getattr(self, each.name)) for each in fields(self) if each.name != "summary"
-        }
-        # A NaN would make the file unreadable for strict parsers, so it must not get this far.
-        numbers = json.dumps({**self.summary, "page": None}, indent=2, ensure_ascii=False, allow_nan=False)
-        # On one line, so that the charts' points do not bury the numbers.
-        page = json.dumps(own, ensure_ascii=False, allow_nan=False)
-        # Models do emit lone surrogates, which UTF-8 cannot encode.
-        return _SURROGATE.sub("\ufffd", numbers.removesuffix("null\n}") + page + "\n}\n")
-
     def html(self) -> str:
-        return render(json.loads(self.summary_text()))
+        return render(*map(json.loads, self._stored()))
 
     def write(self, folder: Place) -> Place:
-        """Write the summary and the page, each atomically. Returns the page's path."""
-        summary = self.summary_text()
-        html = render(json.loads(summary))
+        """Write the summary, the content and the HTML, each atomically. Returns the HTML's path."""
+        summary, content = self._stored()
+        html = render(json.loads(summary), json.loads(content))
         folder.mkdir(parents=True, exist_ok=True)
         replace_file(folder / self.summary_file, summary)
+        replace_file(folder / self.page_file.replace(".html", ".page.json"), content)
         replace_file(folder / self.page_file, html)
         return folder / self.page_file
 
+    def _stored(self) -> tuple[str, str]:
+        """The summary and the content, as JSON."""
+        content = {
+            each.name: _as_json(getattr(self, each.name)) for each in fields(self) if each.name != "summary"
+        }
+        return _json_text(self.summary, indent=2), _json_text(content)
 
-def render(summary: Mapping[str, Any]) -> str:
-    """The HTML of a stored summary."""
+
+def _json_text(value: object, indent: int | None = None) -> str:
+    # A NaN would make the file unreadable for strict parsers, so it must not get this far.
+    text = json.dumps(value, indent=indent, ensure_ascii=False, allow_nan=False)
+    # Models do emit lone surrogates, which UTF-8 cannot encode.
+    return _SURROGATE.sub("\ufffd", text) + "\n"
+
+
+def render(summary: Mapping[str, Any], content: Mapping[str, Any]) -> str:
+    """The HTML of a stored page."""
     from markupsafe import Markup
 
     def body_of(section: Mapping[str, Any]) -> Markup:
         template = _environment().get_template(f"{section['template']}.html.j2")
         return Markup(template.render(summary=summary, **section["values"]))
 
-    return render_template("page.html.j2", page=summary["page"], body_of=body_of)
+    return render_template("page.html.j2", page=content, body_of=body_of)
 
 
 def attributes(source: object, *names: str) -> dict[str, Any]:

@@ -201,9 +201,7 @@ def outcome_of(history: History, number: int) -> str:
 
 
 def _summary(folder: Place, name: str = SUMMARY) -> dict[str, Any]:
-    """Without its page."""
-    stored = read_json(folder / name) if (folder / name).is_file() else {}
-    return {key: value for key, value in stored.items() if key != "page"}
+    return read_json(folder / name) if (folder / name).is_file() else {}
 
 
 def _part(history: History) -> Purpose:

@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from rayflow.config import load_config
+from rayflow.config.refresh import RefreshConfig
 from rayflow.errors import ConfigError
 from rayflow.report.run_report import report
 from rayflow.results.diagnose.read import diagnose_run
@@ -82,7 +83,7 @@ def test_another_selection_solves_it_anew_or_takes_a_number(settings: dict) -> N
 
 def test_a_nightly_refresh_wants_a_number(settings: dict) -> None:
     with pytest.raises(ConfigError, match=r"select.beta: give it as a number, or as auto"):
-        settings_of(with_settings(settings, select=TARGET))
+        settings_of(RefreshConfig.model_validate(settings | {"select": TARGET, "refresh": {}}))
 
 
 @pytest.mark.parametrize(

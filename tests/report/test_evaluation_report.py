@@ -45,7 +45,7 @@ def test_a_policy_that_wins_by_length_too_wins_less_at_equal_length(data):
 def test_the_summary_holds_the_numbers_and_nothing_that_json_cannot(data, tmp_path):
     page(data).write(tmp_path)
     stored = json.loads((tmp_path / "summary.json").read_text())
-    assert stored.pop("page") and stored == json.loads(json.dumps(content(data)))
+    assert stored == json.loads(json.dumps(content(data)))
     assert stored["kl"]["nats"] == data.measures.kl.nats and stored["reward_titles"]["gold"] == "rule"
     assert list(stored["rewards"]) == ["proxy", "gold"]
     assert stored["side_by_side"]["scaled"]["win"] > stored["side_by_side"]["distance"]["win"]

@@ -235,7 +235,6 @@ def test_summary_keys_are_stable(tmp_path):
         "total_seconds",
         "versions",
         "notes",
-        "page",
     ]
     assert set(content["evaluation"]) == {
         "win_rate",

@@ -44,7 +44,7 @@ def test_the_summary_holds_the_numbers_and_nothing_that_json_cannot(tmp_path):
     data = example.finished("ranker")
     page(data).write(tmp_path)
     stored = json.loads((tmp_path / "summary.json").read_text())
-    assert stored.pop("page") and stored == json.loads(json.dumps(content(data)))
+    assert stored == json.loads(json.dumps(content(data)))
     found = stored["evaluation"]
     assert found["accuracy"] == data.quality.accuracy and len(found["bins"]) == 10
     assert found["length"]["score_pearson"] is None

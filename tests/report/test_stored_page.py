@@ -1,4 +1,4 @@
-"""Every kind of page is rendered from its stored summary alone."""
+"""Every kind of page is rendered from its stored summary and content alone."""
 
 from __future__ import annotations
 
@@ -12,14 +12,13 @@ import numpy as np
 import pytest
 
 from rayflow.evaluation.human_result import Rating, human_result
-from rayflow.notifications.event import Event, Subject
 from rayflow.report import evaluation_report, reward_report, run_report
 from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
 from rayflow.report.diagnose.page import write_diagnosis
 from rayflow.report.diagnose.tasks_page import write_tasks
 from rayflow.report.drawing import draw
 from rayflow.report.human import write_human_report
-from rayflow.report.page import Section, render
+from rayflow.report.page import CONTENT, SUMMARY, Section, render
 from rayflow.report.rounds import write_rounds_report
 from rayflow.results.diagnose.read import TaskDiagnosis
 from rayflow.storage.paths import Place
@@ -68,15 +67,14 @@ PAGES: dict[str, Callable[[Path], Place]] = {
 
 
 @pytest.mark.parametrize("kind", PAGES)
-def test_a_page_needs_only_its_summary(kind: str, tmp_path: Path) -> None:
+def test_a_page_needs_only_its_stored_files(kind: str, tmp_path: Path) -> None:
     path = PAGES[kind](tmp_path)
     html = path.read_bytes().decode()  # responses have carriage returns
-    stored = path.with_name("diagnose.json" if "diagnosis" in kind else "summary.json").read_text(
-        encoding="utf-8"
-    )
+    names = ("diagnose.json", "diagnose.page.json") if "diagnosis" in kind else (SUMMARY, CONTENT)
+    stored = [json.loads(path.with_name(name).read_bytes(), parse_constant=pytest.fail) for name in names]
     shutil.rmtree(tmp_path)
     assert "<section" in html
-    assert render(json.loads(stored, parse_constant=lambda name: pytest.fail(f"{name} is not JSON"))) == html
+    assert render(*stored) == html
 
 
 def test_a_study_needs_only_its_study_json(tmp_path: Path) -> None:
@@ -98,19 +96,10 @@ def test_a_stored_chart_is_drawn_as_it_was_made() -> None:
     assert draw(chart) in replace(refresh_page.page(refresh.example()), sections=[section]).html()
 
 
-def test_the_pages_of_rounds_are_not_copied_into_the_summary_of_their_job(tmp_path: Path) -> None:
-    job = rounds(tmp_path).parent
-    for path in job.glob("round-*/summary.json"):
-        path.write_text(json.dumps(json.loads(path.read_text()) | {"page": "of one round"}))
-    write_rounds_report(job)
-    assert "of one round" not in (job / "summary.json").read_text()
-
-
-def test_a_notification_has_the_numbers_and_no_example_response(tmp_path: Path) -> None:
+def test_the_summary_has_no_example_response(tmp_path: Path) -> None:
     data = report_example.finished()
-    summary = json.loads(run_report.write_report(data, tmp_path).with_name("summary.json").read_text())
+    run_report.write_report(data, tmp_path)
     assert data.samples is not None
-    response = json.dumps(data.samples.samples[0].policy_response)
-    sent = Event(Subject("run", data.name, tmp_path), "succeeded", "Done.", details=summary).to_json()
-    assert response in json.dumps(summary) and response not in json.dumps(sent)
-    assert sent["details"]["evaluation"] == summary["evaluation"]
+    response = json.dumps(data.samples.samples[0].policy_response, ensure_ascii=False)
+    assert response in (tmp_path / CONTENT).read_text(encoding="utf-8")
+    assert response not in (tmp_path / SUMMARY).read_text(encoding="utf-8")

@@ -12,6 +12,7 @@ from rayflow.config.refresh import INITIAL_DAY
 from rayflow.core.rows import Prompt
 from rayflow.core.schema import schema_of
 from rayflow.plans.held_out import EVALUATION, VALIDATION
+from rayflow.report.page import CONTENT
 from rayflow.results.reward_job import stored_rows
 from rayflow.rounds.history import ROUND_NAME, round_folders
 from rayflow.sources.columns.paths import MISSING, value_at
@@ -40,8 +41,8 @@ _OF_SUMMARY = (
     *("missing", "evaluation", "training", "timings", "total_seconds", "gpu_hours", "spend", "versions"),
 )
 """These four name what stays, so that a new file or section goes unless it is known to hold no rows."""
-_PAGES = ("report.html", "summary.json", "dropped.jsonl")
-_OF_TABLE = ("report.html", "summary.json", "version-details.json")
+_PAGES = ("report.html", CONTENT, "summary.json", "dropped.jsonl")
+_OF_TABLE = ("report.html", CONTENT, "summary.json", "version-details.json")
 
 
 @dataclass(frozen=True)
