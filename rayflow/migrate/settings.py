@@ -167,11 +167,7 @@ _FINGERPRINTED_AS: Table = {
 }
 """What a fingerprint has in place of None, which has replaced this default."""
 
-_FINGERPRINTED_NAMES = {"rayflow.workflows.refresh.todo:Todo": "rayflow.refresh.todo:Todo"}
-"""Classes that have moved, with the name that stays in fingerprints."""
-
 _MOVED = {
-    **{former: name for name, former in _FINGERPRINTED_NAMES.items()},
     "rayflow.sources.hh:HelpfulHarmless": "hh",
     "rayflow.sources.tldr:Tldr": "tldr",
     "rayflow.sources.ultrafeedback:UltraFeedback": "ultrafeedback",
@@ -182,6 +178,7 @@ _MOVED = {
     "rayflow.sources.auto:Auto": "auto",
     "rayflow.rewards.judge:JudgeReward": "judge",
     "rayflow.rewards.classifier:ClassifierReward": "classifier",
+    "rayflow.refresh.todo:Todo": "rayflow.workflows.refresh.todo:Todo",
 }
 _FIRST_NORMALIZING_READER = 3
 
@@ -246,7 +243,7 @@ def fingerprinted(value: Any, dumped: Any) -> Any:
         return [fingerprinted(*each) for each in zip(value, dumped, strict=True)]
     if isinstance(value, Mapping) and isinstance(dumped, dict):
         return {key: fingerprinted(value.get(key), each) for key, each in dumped.items()}
-    return _FINGERPRINTED_NAMES.get(dumped, dumped) if isinstance(dumped, str) else dumped
+    return dumped
 
 
 def former_defaults(config: BaseModel, stored: Mapping[str, Any]) -> dict[str, Any]:
