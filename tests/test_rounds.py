@@ -277,7 +277,7 @@ def test_more_prompts_continue_a_finished_job_whose_validation_grows_with_them(j
 
 @pytest.mark.parametrize("change", ["reversed", "replaced", "deleted"])
 def test_a_job_keeps_its_prompts_whatever_happens_to_their_files(job, monkeypatch, change):
-    settings, keep = job(0.2, 0.5, 0.7, 0.9), RoundLoop._keep
+    settings, keep = job(0.2, 0.5, 0.7, 0.9), RoundLoop._record
 
     def keep_and_change(*arguments):
         keep(*arguments)
@@ -289,7 +289,7 @@ def test_a_job_keeps_its_prompts_whatever_happens_to_their_files(job, monkeypatc
             if change == "deleted":
                 path.unlink()
 
-    monkeypatch.setattr(RoundLoop, "_keep", keep_and_change)
+    monkeypatch.setattr(RoundLoop, "_record", keep_and_change)
     run = rayflow.run(settings, {"rounds.prompts_per_round": 5, "rounds.patience": 1}, quiet=True)
     assert sorted(prompts_of(run, 1) + prompts_of(run, 2)) == [*range(10)]
     assert prompts_of(run, 3, "valid-prompts") == prompts_of(run, 1, "valid-prompts")

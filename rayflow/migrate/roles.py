@@ -30,13 +30,16 @@ _TASKS = {
 }
 """The first pattern that matches counts."""
 _SIDES = {"sft": "baseline", "target": "baseline", "start": "baseline", "trained": "policy", "best": "policy"}
+_WITH_SUBJECT = re.compile(r"(?:policy-score|baseline-score|compare|verdict|sample)-(.+)|bench-(.+)-prompts")
 
 
 def role_from_name(name: str) -> dict[str, Any]:
     """The fields of a role. A new stage needs no case here."""
     purpose = next((each for pattern, each in _PURPOSES.items() if re.fullmatch(pattern, name)), "training")
+    named = _WITH_SUBJECT.fullmatch(name)
+    subject = (named[1] or named[2]) if named else ""
     for pattern, task in _TASKS.items():
         if match := re.fullmatch(pattern, name):
             side = match.groupdict().get("side") or ("original" if name.startswith("original-") else "")
-            return {"task": task, "purpose": purpose, "side": _SIDES.get(side, side)}
+            return {"task": task, "purpose": purpose, "side": _SIDES.get(side, side), "subject": subject}
     return {"task": "prepare" if purpose == "training" else "measure", "purpose": purpose}

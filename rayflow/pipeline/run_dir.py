@@ -6,9 +6,9 @@ import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
 from rayflow import __version__
-from rayflow.config import JobConfig
 from rayflow.errors import ArtifactError
 from rayflow.migrate import door
 from rayflow.storage.artifact import Artifact
@@ -17,6 +17,9 @@ from rayflow.storage.bucket_lock import PROBE, bucket_lock
 from rayflow.storage.files import read_json, replacing, write_json, writing
 from rayflow.storage.lock import Claim, folder_lock
 from rayflow.storage.paths import Place, as_place
+
+if TYPE_CHECKING:  # the viewer's first page loads this module, and must not wait for the settings
+    from rayflow.config import JobConfig
 
 _INSIDE = re.compile(
     r"(?<=[^/])/(round-\d+|rows/[^/]+/seed-[^/]+|gold/[^/]+/candidates|trained/version-\d+|attempts/[^/]+/run)$"

@@ -111,7 +111,7 @@ def steps_of(
     stages: list[Stage] = [
         BenchmarkPromptStage(
             name=_name(each, "prompts"),
-            role=Role("read", "benchmark"),
+            role=Role("read", "benchmark", subject=each.name),
             source=each.source,
             shard_size=size,
             options=each,

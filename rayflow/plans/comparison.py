@@ -57,13 +57,15 @@ def target_stage(
     )
 
 
-def scored_side(config: RunConfig | EvaluateConfig, reward: KindOptions, answer: Stage, name: str) -> Side:
-    """`name` is for the stage of the scores."""
+def scored_side(
+    config: RunConfig | EvaluateConfig, reward: KindOptions, answer: Stage, name: str, subject: str = ""
+) -> Side:
+    """`name` is for the stage of the scores, and `subject` for its role."""
     if reward_needs(build("reward", reward)).pairwise:
         return Side(answer, ())
     score = ScoreStage(
         name=name,
-        role=replace(answer.role, task="score"),
+        role=replace(answer.role, task="score", subject=subject),
         inputs=(answer.inputs[0], answer.name),
         reward_options=reward,
         pool=config.compute.score,
@@ -80,10 +82,11 @@ def comparison_stages(
     policy: Side,
     name: str,
     compare_name: str,
+    subject: str = "",
 ) -> tuple[Step, EvaluateStage]:
     """The stage `compare_name`, if the reward is pairwise, and the stage `name` with each prompt's result."""
     side: ComparedModel = "original" if baseline.answer.role.side == "original" else ""
-    role = Role("result", policy.answer.role.purpose, side)
+    role = Role("result", policy.answer.role.purpose, side, subject)
     comparing: Step = ()
     if not policy.scoring:
         inputs = (*baseline.names, policy.answer.name)
@@ -110,8 +113,14 @@ def comparison_stages(
 
 
 def comparison_steps(
-    config: RunConfig, reward: KindOptions, baseline: Side, policy: Side, name: str, compare_name: str
+    config: RunConfig,
+    reward: KindOptions,
+    baseline: Side,
+    policy: Side,
+    name: str,
+    compare_name: str,
+    subject: str = "",
 ) -> list[Step]:
     """The same as steps of a plan."""
-    comparing, result = comparison_stages(config, reward, baseline, policy, name, compare_name)
+    comparing, result = comparison_stages(config, reward, baseline, policy, name, compare_name, subject)
     return [*filter(None, [comparing]), (result,)]

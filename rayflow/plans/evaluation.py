@@ -198,10 +198,11 @@ def _judged(
     """What a reward needs to be computed, and the verdicts that follow from it."""
     name, reward = named
     scored = [
-        scored_side(config, reward, side.answer, f"{side.name}-score-{name}") for side in (policy, baseline)
+        scored_side(config, reward, side.answer, f"{side.name}-score-{name}", name)
+        for side in (policy, baseline)
     ]
     comparing, verdict = comparison_stages(
-        config, reward, scored[1], scored[0], f"verdict-{name}", f"compare-{name}"
+        config, reward, scored[1], scored[0], f"verdict-{name}", f"compare-{name}", name
     )
     return [step for step in (*(side.scoring for side in scored), comparing) if step], verdict
 

@@ -81,11 +81,11 @@ def evaluation_steps(config: RunConfig, trained: str) -> list[Step]:
     deciding = baseline, policy
     for place, (name, opinion) in enumerate(config.evaluate.rewards.items()):
         sides = (
-            scored_side(config, opinion, baseline.answer, f"baseline-score-{name}"),
-            scored_side(config, opinion, answer, f"policy-score-{name}"),
+            scored_side(config, opinion, baseline.answer, f"baseline-score-{name}", name),
+            scored_side(config, opinion, answer, f"policy-score-{name}", name),
         )
         steps += [side.scoring for side in sides if side.scoring]
-        steps += comparison_steps(config, opinion, *sides, f"verdict-{name}", f"compare-{name}")
+        steps += comparison_steps(config, opinion, *sides, f"verdict-{name}", f"compare-{name}", name)
         deciding = deciding if place else sides
     return steps + _against_original(config, sampling, *deciding)
 

@@ -23,7 +23,10 @@ def training_samplers(config: RunConfig) -> list[ShardStage]:
         return _of_models(config)
     if len(sources) == 1:
         return [_of_source(config, sources[0], "sample", Role("sample"))]
-    stages = [_of_source(config, source, f"sample-{source.name}", Role("source")) for source in sources]
+    stages = [
+        _of_source(config, source, f"sample-{source.name}", Role("source", subject=source.name))
+        for source in sources
+    ]
     merge = MergeStage(
         name="sample",
         role=Role("sample"),
@@ -104,7 +107,7 @@ def _of_models(config: RunConfig) -> list[ShardStage]:
         ]
     stronger = SampleStage(
         name="sample-stronger",
-        role=Role("source"),
+        role=Role("source", subject="stronger"),
         inputs=("prompts",),
         model=model,
         origin=origin("stronger"),

@@ -17,6 +17,7 @@ from rayflow.pipeline.retry.patch import has_unfinished_retry
 from rayflow.pipeline.retry.stages import rows_to_retry
 from rayflow.pipeline.run_dir import locked, open_run, store_config
 from rayflow.pipeline.stages.prompts import source_identity
+from rayflow.pipeline.stored_roles import read_roles
 from rayflow.plans.held_out import VALIDATION, best_round_steps
 from rayflow.plans.run import build_run_plan
 from rayflow.results.result import result_run
@@ -295,11 +296,12 @@ def _history_of(config: RunConfig) -> History:
 
 def _has_computed_nothing(root: Place, history: History) -> bool:
     """Such a job may have failed on its data, so its validation is planned again."""
-    stages = stored_stages(root / round_name(1))
+    first = root / round_name(1)
+    roles = read_roles(first, stored_stages(first))
     return (
         not history.is_sequence
         and len(history.rounds) <= 1
-        and all(name.endswith("prompts") for name in stages)
+        and all(role.task == "read" for role in roles.values())
     )
 
 

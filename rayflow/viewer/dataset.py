@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
@@ -25,15 +24,10 @@ CANDIDATES, BEFORE, AFTER = "candidates", "before", "after"
 
 Columns = dict[str, Any]
 StoredRow = dict[str, list[tuple[str, Columns]]]
-"""One prompt: by role, the name and the columns of each stage that has a row for it. Later stages take precedence."""
+"""One prompt: by role, the subject (see `Role`) and the columns of each stage that has a row for it.
 
-_NAMED_STAGE = re.compile(r"(?:policy-score|baseline-score|compare|verdict|sample)-(.+)|bench-(.+)-prompts")
-
-
-def user_given_name(stage: str) -> str:
-    """The name of a stage's reward, source or benchmark. No role holds it, so it is taken from the stage's name."""
-    match = _NAMED_STAGE.fullmatch(stage)
-    return (match[1] or match[2]) if match else stage
+Later stages take precedence.
+"""
 
 
 def scores_of(side: str) -> str:

@@ -28,7 +28,6 @@ from rayflow.viewer.dataset import (
     StoredRow,
     other_scores_of,
     scores_of,
-    user_given_name,
 )
 
 SOURCE_COLUMNS = (SOURCE_COLUMN, "source", "data_source")
@@ -255,9 +254,7 @@ def _responses(
         (names[place] if place < len(names) else f"part {place + 1}", values)
         for place, values in enumerate(scores.get("component_rewards", ()))
     ]
-    rewards += [
-        (user_given_name(stage), other["rewards"]) for stage, other in row.get(other_scores_of(side), ())
-    ]
+    rewards += [(name, other["rewards"]) for name, other in row.get(other_scores_of(side), ())]
     found = [
         Response(
             index=index,
@@ -288,9 +285,9 @@ def _responses(
 def _unmerged_sources(row: StoredRow) -> Columns:
     """The responses of the sources that have answered so far, one after the other."""
     merged: Columns = {}
-    for stage, columns in row.get(SOURCES, ()):
+    for source, columns in row.get(SOURCES, ()):
         count = len(columns["responses"])
-        named: Columns = {"origins": [user_given_name(stage)] * count} | columns
+        named: Columns = {"origins": [source] * count} | columns
         for name in ("responses", "thoughts", "finish_reasons", "num_tokens", "origins", "origin_models"):
             merged.setdefault(name, []).extend(named.get(name) or [None] * count)
     return merged

@@ -37,7 +37,6 @@ from rayflow.viewer.dataset import (
     StoredRow,
     other_scores_of,
     scores_of,
-    user_given_name,
 )
 from rayflow.viewer.groups import source_of
 from rayflow.viewer.stages import StoredStage
@@ -123,7 +122,7 @@ def _comparisons(stages: Stages) -> list[StageDataset]:
     prompts = _with_role(stages, Role("read", "evaluation")) or _with_role(stages, Role("read"))
     evaluated = _with_purpose(stages, "evaluation")
     rewards = {
-        name: user_given_name(name)
+        name: stages[name].role.subject
         for name in evaluated
         if stages[name].role.task in ("score", "result") and name != _JUDGE_STAGE
     }
@@ -146,7 +145,7 @@ def _comparisons(stages: Stages) -> list[StageDataset]:
 def _benchmark(stages: Stages, prompts: str) -> StageDataset:
     own = {name: stage for name, stage in stages.items() if prompts in (name, *stage.identity["inputs"])}
     names = _compared(own, "benchmark")
-    result, title = next((own[name] for name in names.pop(VERDICT)), None), user_given_name(prompts)
+    result, title = next((own[name] for name in names.pop(VERDICT)), None), stages[prompts].role.subject
     return StageDataset(stages, f"bench-{title}", title, _TRAINED, names, result=result)
 
 
@@ -230,7 +229,9 @@ class StageDataset(Dataset):
                     problems.append(str(error))
         return [
             {
-                role: [(stage.name, read[stage.name][key]) for stage in stages if key in read[stage.name]]
+                role: [
+                    (stage.role.subject, read[stage.name][key]) for stage in stages if key in read[stage.name]
+                ]
                 for role, stages in self._stages.items()
             }
             for key in ids

@@ -1,4 +1,4 @@
-"""A job of rounds: sample, train, measure, keep, stop. Its parts are in `rayflow.rounds`."""
+"""A job of rounds: sample, train, measure, judge, record, stop. Its parts are in `rayflow.rounds`."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ class RoundLoop:
                         stop = self._out_of_budget(error)
                         break
                     if result is not None:
-                        self._keep(round_, result)
+                        self._record(round_, result)
                 if round_.is_last and (result is None or self._why_stop() is None):
                     return
             self._give_verdict(stop)
@@ -244,7 +244,7 @@ class RoundLoop:
             raise error
         return Stop("budget", str(error))
 
-    def _keep(self, round_: _Round, result: Result) -> None:
+    def _record(self, round_: _Round, result: Result) -> None:
         job, history, plan, seconds = self.job, self.job.history, round_.plan, round_.seconds()
         number = len(history.results) + 1
         gpu_hours = self._budget.gpu_hours_of(plan, seconds)

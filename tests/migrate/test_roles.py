@@ -34,6 +34,8 @@ def assert_names_give_the_roles(plan: Plan, but: str = "") -> None:
     """The viewer and the reports read no stage that only measures."""
     roles = {name: role for name, role in plan.roles.items() if role.task != "measure" and name != but}
     assert read_roles(plan.config.root, roles) == roles
+    subjects = {name: role.subject for name, role in read_roles(plan.config.root, roles).items()}
+    assert subjects == {name: role.subject for name, role in roles.items()}
 
 
 def test_the_stages_of_a_run(settings: dict[str, Any]) -> None:

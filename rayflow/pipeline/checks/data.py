@@ -37,6 +37,7 @@ from rayflow.pipeline.stages.drift import BundledPromptStage
 from rayflow.pipeline.stages.encode import GivenStage
 from rayflow.pipeline.stages.prompts import PromptStage, no_prompts, source_identity
 from rayflow.pipeline.stages.reward_model import RankerEncodeStage, pair_encoder
+from rayflow.pipeline.stored_roles import read_roles
 from rayflow.rewards.base import reward_needs
 from rayflow.rewards.classifier.input_encoder import InputEncoder
 from rayflow.sources.columns.canonical import ABOUT, FOR_REWARDS, REPEATED, UNREAD
@@ -489,7 +490,8 @@ def check_data(config: RunConfig, method: Method) -> None:
 def _stored_stage(root: Place, source: PromptSource, record: type[Prompt]) -> Artifact | None:
     """The job's finished stage with rows of a source as it is now. A stage of any record type has its prompts."""
     wanted = source_identity(source) | ({} if record is Prompt else {"rows": record.__name__})
-    stages = (committed_stage(root, name) for name in stored_stages(root) if name.endswith("prompts"))
+    roles = read_roles(root, stored_stages(root))
+    stages = (committed_stage(root, name) for name, role in roles.items() if role.task == "read")
     return next((each for each in stages if each and wanted.items() <= (each.identity or {}).items()), None)
 
 

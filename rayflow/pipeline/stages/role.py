@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
 Purpose = Literal["training", "stay_close", "validation", "evaluation", "benchmark", "drift"]
@@ -33,11 +33,14 @@ class Role:
             ends a measurement.
         purpose: what its prompts are used for. The rows of a generation count as "training".
         side: the compared model whose responses it has. A comparison with the original model has "original".
+        subject: the name that the user gave to its source, its benchmark, or its reward in an evaluation. Roles that
+            differ only in it are equal, so that one role finds the stages of all benchmarks.
     """
 
     task: Task = "prepare"
     purpose: Purpose = "training"
     side: ComparedModel = ""
+    subject: str = field(default="", compare=False)
 
     @property
     def is_held_out(self) -> bool:
