@@ -355,7 +355,7 @@ class ComputeOptions(Options):
         fused_layers: compile RMSNorm, RoPE and SwiGLU in training, the reference pass and classifiers. "auto": on GPUs.
     """
 
-    runner: Literal["ray", "local"] = "ray"
+    runner: Literal["ray", "local"] | None = "ray"
     address: str | None = None
     shard_size: int = Field(default=8, gt=0)
     sample: PoolOptions = PoolOptions(in_flight=3)
