@@ -130,7 +130,7 @@ def test_from_ratings_to_a_retrained_reward(follow, capsys):
 
 @pytest.mark.slow
 def test_a_week_of_nights(follow):
-    follow("nights", num_epochs=30, learning_rate=1e-3)  # a gain of one team in six needs an accurate model
+    follow("nights", num_epochs=60, learning_rate=1e-3)  # a gain of one team in six needs an accurate model
     causes = [line.split()[-1] for line in Path("deployed.txt").read_text().splitlines()]
     assert causes == ["gate", "gate", "rollback", "hand"]
     assert "Returns" in {row["response"] for row in rows_of("nightly.csv")}
