@@ -96,8 +96,11 @@ def test_rounds_of_an_adapter_whose_checkpoint_is_chosen(whole, bucket):
     whole["sample"] |= {"engine": {"kind": "transformers", "dtype": "float32"}, "max_tokens": 4}
     choose = {"every_steps": 1, "num_samples": 1, "baseline": "sft"}
     whole["train"] |= {"adapter": {"rank": 4}, "choose": choose, "checkpoint_every_steps": 1}
-    run = rayflow.run(whole | {"rounds": {"num": 2}}, quiet=True)
-    assert str(run.folder) == f"{bucket}/runs/small/round-2" and not list(run.folder.glob("*/candidates/*"))
+    job = rayflow.run(whole | {"rounds": {"num": 2}}, quiet=True)
+    # Four prompts make no better model, so the job stands for its start, and a round has to be named.
+    assert str(job.folder) == f"{bucket}/runs/small" and job.summary["result_round"] == 0
+    run = rayflow.open(job.folder / "round-2")
+    assert not list(run.folder.glob("*/candidates/*"))
     assert (
         json.loads((run.model / "adapter_config.json").read_text())["base_model_name_or_path"]
         == whole["model"]
