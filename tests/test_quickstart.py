@@ -225,9 +225,9 @@ def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(t
     assert done.returncode == 0, done.stdout + done.stderr
     assert "Drift on 16 ordinary prompts" in " ".join(done.stdout.split()) and "\n  After" in done.stdout
     assert "Second opinion 'facts', on 8 prompts: Right responses: " in done.stdout
-    assert (
-        re.findall(r"^round (\d): ", done.stdout, re.MULTILINE) == ["1", "2"] and "eval-" not in done.stdout
-    )
+    assert re.findall(r"^round (\d): ", done.stdout, re.MULTILINE) == ["1", "2"]
+    # No line reports a stage. Only the advice on a gain that may be chance names one.
+    assert "eval-" not in "".join(done.stdout.split()).replace("--force-stageeval-prompts", "")
     actors = sorted(path.name.partition("-")[0] for path in tmp_path.glob("quickstart/**/logs/*-*.log"))
     assert actors == ["pool", "pool", "reference", "worker", "worker"]
     assert done.stderr == "", "nobody's messages but ours reach the terminal"

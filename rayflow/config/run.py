@@ -382,9 +382,15 @@ class ComputeOptions(Options):
 
     @model_serializer(mode="wrap")
     def _unset_runner_is_null(self, dump: SerializerFunctionWrapHandler) -> dict[str, Any]:
-        """A stored or submitted configuration must not turn the default into a request for Ray."""
+        """A stored or submitted configuration must not turn the default, or one machine's choice, into a request."""
         settings = dump(self)
         return settings | {"runner": None} if "runner" in settings and not self.has_runner else settings
+
+    def in_one_process(self) -> ComputeOptions:
+        """With `runner` "local" for this command. The setting stays unset, so the next command chooses again."""
+        chosen = self.model_copy(update={"runner": "local"})
+        chosen.model_fields_set.discard("runner")
+        return chosen
 
     @property
     def has_runner(self) -> bool:

@@ -67,7 +67,15 @@ def correct_config(directory: Directory, name: str = "config.yaml") -> None:
         is_source = {"path", "layout"} <= block.keys() and "split_rule" not in block
         return block | {"reader_version": block.get("reader_version", 1)} if is_source else block
 
-    directory.write_settings(corrected(each_block(directory.settings(name), with_reader), directory), name)
+    config = corrected(each_block(directory.settings(name), with_reader), directory)
+    directory.write_settings(_with_unset_runner(config), name)
+
+
+def _with_unset_runner(config: Block) -> Block:
+    """The default was stored as "ray". A small job then had resident workers, which one process has replaced."""
+    if config.get("compute", {}).get("runner") != "ray":
+        return config
+    return config | {"compute": config["compute"] | {"runner": None}}
 
 
 def restamp(run: Directory, correct: Callable[[str, Block], Block]) -> None:

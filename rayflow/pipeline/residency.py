@@ -49,12 +49,12 @@ def runners(config: RunConfig, steps: Steps, dry_run: bool = False) -> Iterator[
     """Makes the runner of each round. The engine and the reward that the runners share end with the block.
 
     Args:
-        config: of the whole run.
+        config: of the whole run, from `with_executor`.
         steps: of all its rounds.
         dry_run: name the executor. The runners are not to be started.
     """
     steps = _with_inner_steps(steps)
-    is_local = runs_in_one_process(config, steps)
+    is_local = config.compute.runner == "local"
     if dry_run:
         inform(f"Executor: {LOCAL if is_local else f'{RAY_DATA} and {RAY_TRAIN}'}.")
     if is_local:
@@ -70,6 +70,13 @@ def runners(config: RunConfig, steps: Steps, dry_run: bool = False) -> Iterator[
         has_memory = _is_cluster(config.compute) or _resident_bytes(steps) <= allocatable_bytes()
         with stoppable(), closing(PersistentPools(steps, config.root / "logs", has_memory)) as pools:
             yield lambda each: RayRunner(each.compute, each.root / "logs", pools)
+
+
+def with_executor(config: RunConfig, steps: Steps) -> RunConfig:
+    """The configuration whose `compute.runner` names the executor. The checks and estimates read it there."""
+    if config.compute.has_runner or not runs_in_one_process(config, _with_inner_steps(steps)):
+        return config
+    return config.model_copy(update={"compute": config.compute.in_one_process()})
 
 
 def runs_in_one_process(config: RunConfig, steps: Steps) -> bool:
@@ -106,7 +113,7 @@ def _wants_residents(config: RunConfig, steps: Steps) -> bool:
     if compute.resident_workers != "auto":
         return compute.resident_workers
     repeats = config.rounds.num != 1 or config.train.searches
-    if compute.runner == "local":
+    if compute.has_runner and compute.runner == "local":
         return repeats
     return not _is_cluster(compute) and _num_gpus(steps) <= 1 and (repeats or _is_laptop_run(steps))
 
@@ -131,7 +138,7 @@ def keeps_models(config: RunConfig, steps: Steps) -> bool:
 def held_gpus(config: RunConfig, steps: Steps) -> float:
     """The GPUs that the one process holds for the whole run. Ray's pools record their own."""
     steps = _with_inner_steps(steps)
-    is_held = runs_in_one_process(config, steps) and keeps_models(config, steps)
+    is_held = config.compute.runner == "local" and keeps_models(config, steps)
     return min(_num_gpus(steps), 1.0) if is_held else 0.0
 
 

@@ -238,7 +238,8 @@ def job_facts(plan: Plan) -> dict[str, Any]:
     config, done = plan.config, committed(plan)
     timings = tuple(timing_of(artifact) for artifact in done.values())
     progress = progress_of(plan)
-    executors = read_executors(config.root / "logs") + ([LOCAL] if config.compute.runner == "local" else [])
+    is_named_local = config.compute.has_runner and config.compute.runner == "local"
+    executors = read_executors(config.root / "logs") + ([LOCAL] if is_named_local else [])
     begun = done | {each.name: plan.artifacts[each.name] for each in (progress.stages if progress else ())}
     return {
         "name": config.name,

@@ -199,7 +199,7 @@ def round_config(config: RunConfig, number: int, model: str) -> RunConfig:
         config = config.model_copy(update={"prompts": prompts})
     if config.rounds.num == 1:  # the run itself
         alone = config.model_copy(update={"rounds": RoundOptions()})
-        return override(alone, overrides[0]) if overrides else alone
+        return _overridden(alone, overrides[0]) if overrides else alone
     settings: dict[str, Any] = {
         "runs_dir": str(config.root),
         "name": round_name(number),
@@ -211,7 +211,15 @@ def round_config(config: RunConfig, number: int, model: str) -> RunConfig:
         settings["compute"] = config.compute.model_copy(update={"evaluate_on_trainers": False})
     if number > 1:
         settings |= _later(config, number, model)
-    return override(config.model_copy(update=settings), overrides[0] if overrides else {})
+    return _overridden(config.model_copy(update=settings), overrides[0] if overrides else {})
+
+
+def _overridden(config: RunConfig, settings: dict[str, Any]) -> RunConfig:
+    """`override` reads the settings again, and so would forget the executor that was chosen for the job."""
+    changed = override(config, settings)
+    if changed.compute.has_runner or config.compute.runner != "local":
+        return changed
+    return changed.model_copy(update={"compute": changed.compute.in_one_process()})
 
 
 def for_endpoints(budget: RunBudget | None) -> RunBudget | None:

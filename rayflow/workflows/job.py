@@ -28,7 +28,7 @@ from rayflow.pipeline.checks.settings import loss_advice, unread_settings
 from rayflow.pipeline.command import Command, describe_dry_run, describe_start
 from rayflow.pipeline.execute import Pipeline, make_runner
 from rayflow.pipeline.plan import Plan, committed_stage, stages_of_parts
-from rayflow.pipeline.residency import MakeRunner, runners
+from rayflow.pipeline.residency import MakeRunner, Steps, runners, with_executor
 from rayflow.pipeline.runners.local import LocalRunner
 from rayflow.pipeline.tracking import Tracking
 from rayflow.plans.reward import stages_with_new_data
@@ -80,12 +80,9 @@ def run(
             ask_cluster(config.compute)
         config = _checked_settings(config)
         if config.rounds.num == 1:
+            config = with_executor(config, _steps(_plan_of_run(config), command))
             plan = _plan_of_run(config)
-            wanted = command.stages(plan)
-            steps = [
-                [stage for stage in step if wanted is None or stage.name in wanted] for step in plan.steps
-            ]
-            with runners(config, steps, dry_run) as runner:
+            with runners(config, _steps(plan, command), dry_run) as runner:
                 announcement.describe = carry_out(plan, command, partial(_report, is_gated=is_gated), runner)
         else:
             run_rounds(config, command)
@@ -137,6 +134,11 @@ def _plan_of_run(config: RunConfig) -> Plan:
             f"{config.root} holds a job of rounds. Set rounds.num to continue it, or give this run another name."
         )
     return build_run_plan(*checked_rounds(config))
+
+
+def _steps(plan: Plan, command: Command) -> Steps:
+    wanted = command.stages(plan)
+    return [[stage for stage in step if wanted is None or stage.name in wanted] for step in plan.steps]
 
 
 def run_other(

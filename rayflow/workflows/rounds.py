@@ -26,7 +26,7 @@ from rayflow.pipeline.command import Command, describe_dry_run, describe_start
 from rayflow.pipeline.execute import Pipeline
 from rayflow.pipeline.plan import Plan, stages_of_parts
 from rayflow.pipeline.progress.monitor import stopwatch
-from rayflow.pipeline.residency import MakeRunner, held_gpus, runners
+from rayflow.pipeline.residency import MakeRunner, Steps, held_gpus, runners, with_executor
 from rayflow.pipeline.stages.drift import POLICY_KL
 from rayflow.pipeline.tracking import Tracking
 from rayflow.pipeline.user_code.changes import check_code
@@ -48,6 +48,7 @@ from rayflow.training.search import DIVERGED
 
 def run_rounds(config: RunConfig, command: Command) -> None:
     """Check all rounds, and run them. The command's `only` and `until` apply to the next unfinished round."""
+    config = with_executor(config, _steps(JobDir(config).checked_plans()))
     job = JobDir(config, command.force)
     first, *later = plans = job.checked_plans()
     wanted = command.stages(first)
@@ -55,7 +56,7 @@ def run_rounds(config: RunConfig, command: Command) -> None:
     looked = [] if command.dry_run else preflight(first)
     for plan in later:
         preflight(plan)
-    steps = [step for plan in plans for step in plan.steps]
+    steps = _steps(plans)
     with runners(config, steps, command.dry_run) as runner:
         if command.dry_run:
             _describe_dry_run(job, plans, command, wanted)
@@ -69,6 +70,10 @@ def run_rounds(config: RunConfig, command: Command) -> None:
         RoundLoop(job, runner, held_gpus(config, steps), command.only, until, command.retry_failed).run()
     if any(endpoints_in(config)):
         inform(spending_summary(job.plan(len(job.history.results) or 1).config))
+
+
+def _steps(plans: Sequence[Plan]) -> Steps:
+    return [step for plan in plans for step in plan.steps]
 
 
 @dataclass

@@ -323,3 +323,20 @@ def test_a_job_without_a_runner_names_its_executor_and_resumes_on_it(laptop):
     assert not residency.runs_in_one_process(
         stored_config(config.root, RunConfig, ["compute.runner=ray"]), steps
     )
+
+
+@pytest.mark.parametrize(
+    "repeats", [{"rounds": {"num": 2}}, {"rounds": {}, "train": {"learning_rate": "auto"}}]
+)
+def test_the_checks_see_the_executor_that_runs_the_job(laptop, monkeypatch, repeats):
+    checked = []
+
+    def stop(plan, *_, **__):
+        checked.append(plan.config.compute.runner)
+        raise InterruptedError
+
+    monkeypatch.setattr("rayflow.workflows.rounds.describe_dry_run", stop)
+    monkeypatch.setattr("rayflow.workflows.job.describe_dry_run", stop)
+    with pytest.raises(InterruptedError):
+        job.run(laptop(**repeats)[0], dry_run=True)
+    assert checked == ["local"]

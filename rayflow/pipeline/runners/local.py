@@ -44,7 +44,7 @@ class LocalRunner:
         """Refuse GPUs that are not there."""
         self._quiet.enter_context(environment(loopback_variables()))
         if self._logs is not None:
-            if self._compute.runner != "local":  # the configuration does not say so
+            if not self._compute.has_runner:  # the stored configuration does not say so
                 record_executor(self._logs, LOCAL)
             self._quiet.enter_context(
                 libraries_to(self._quiet.enter_context(LogFile(self._logs / "driver.log")))

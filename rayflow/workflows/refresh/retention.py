@@ -12,6 +12,7 @@ from rayflow.errors import ModelError
 from rayflow.models.resolve import base_of, resolve_model
 from rayflow.pipeline.verdict.decision import FILE as VERDICT
 from rayflow.report.data_set import CARD
+from rayflow.report.page import CONTENT
 from rayflow.results.result import result_run
 from rayflow.storage.files import write_json
 from rayflow.storage.paths import Place, delete, names_in
@@ -92,6 +93,7 @@ def _remove_runs(folder: RefreshFolder, keep: int, newest: str | None) -> None:
     for old in attempts[: max(0, len(attempts) - keep)]:
         delete(old / "run")
         delete(old / rescore.DIRECTORY)
+        (old / CONTENT).unlink(missing_ok=True)
         if (old / "done.json").exists():
             for name in FILES:
                 if (name, old.name) != (TODO, newest) and not (
