@@ -230,3 +230,12 @@ def test_an_engines_former_default_dtype_is_not_taken_for_a_setting(job, version
     date_back(version, 4)
     engine = stored_config(config.root, RunConfig).sample.engine
     assert engine.dtype == dtype and engine.identity() == config.sample.engine.identity()
+
+
+def test_the_stored_default_runner_is_no_request_for_ray(job):
+    rayflow.run(job, until="sample", quiet=True)
+    stored = Path("runs/job/config.yaml")
+    stored.write_text(stored.read_text().replace("runner: local", "runner: ray"))
+    date_back("0.8.0", 5)
+    migrate(Path("runs/job"))
+    assert not stored_config(Path("runs/job"), RunConfig).compute.has_runner
