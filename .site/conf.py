@@ -7,29 +7,15 @@ from typing import Any
 
 ROOT = Path(__file__).parents[1]
 NAVIGATION = {
-    "Guides": "jobs/guides/table jobs/guides/reward jobs/guides/nights jobs/guides/ratings",
-    "Start": """rayflow/ARCHITECTURE jobs/README rayflow/starts/README jobs/choosing rayflow/workflows/generation/README
-        jobs/serving jobs/from_trl_and_verl rayflow/pipeline/TROUBLESHOOTING""",
-    "Bring data and a model": """rayflow/sources/README rayflow/sources/given rayflow/models/README
-        rayflow/models/chat/README rayflow/engines/README rayflow/endpoints/README""",
-    "Score responses": """rayflow/rewards/README rayflow/rewards/verifiers/README rayflow/rewards/verifiers/code
-        rayflow/rewards/verifiers/constraints rayflow/rewards/verifiers/tool_call rayflow/rewards/judge/README
-        rayflow/workflows/check_judge/README rayflow/rewards/feedback rayflow/rewards/guards
-        rayflow/rewards/by_task rayflow/rewards/chain""",
-    "Train": """rayflow/training/search rayflow/selection/README rayflow/losses/README rayflow/losses/custom
-        rayflow/training/README rayflow/training/lora rayflow/training/memory rayflow/training/passes
-        rayflow/training/saved_models rayflow/rounds/README""",
-    "Inspect a result": """rayflow/pipeline/README rayflow/viewer/README rayflow/evaluation/README
-        rayflow/study/README""",
-    "Scale": """cluster/README cluster/gpus rayflow/pipeline/CAPACITY rayflow/pipeline/executors
-        cluster/submit cluster/kubernetes cluster/images cluster/slurm cluster/monitoring cluster/security
-        rayflow/storage/README""",
-    "Run every night": """rayflow/workflows/refresh/README rayflow/workflows/refresh/data rayflow/workflows/refresh/continual
-        rayflow/schedule/README rayflow/notifications/README""",
-    "Reference": """rayflow/config/README rayflow/config/REFERENCE rayflow/python rayflow/PLUGINS
-        rayflow/UPGRADING""",
-    "Evidence": """jobs/studies/README jobs/studies/*/README tests/benchmarks/README""",
-    "Contribute": """tests/README tests/public_data""",
+    "Start": "install classify-a-table train-on-a-reward run-a-week-of-nights learn-from-ratings train-on-gpus",
+    "Decide": "choose-a-method come-from-trl evidence limits-and-security",
+    "Prepare": "configure-a-project bring-data choose-a-model sample-responses",
+    "Score": "write-a-reward verify-answers judge-responses train-a-reward-model",
+    "Train": "train train-in-rounds read-the-verdict",
+    "Use the result": "use-the-model compare-models inspect-and-resume troubleshoot",
+    "Scale": "run-on-a-cluster size-a-cluster set-up-a-cluster",
+    "Run every night": "refresh-nightly schedule-and-notify",
+    "Reference": "REFERENCE extend-in-python UPGRADING ARCHITECTURE contribute",
 }
 API = """
 ## Functions and classes
@@ -42,10 +28,7 @@ API = """
 
 project = html_title = "rayflow"
 root_doc = "README"
-include_patterns = [
-    "README.md",
-    *(f"{top}/{pages}" for top in ("rayflow", "jobs", "cluster", "tests") for pages in ("*.md", "**/*.md")),
-]
+include_patterns = ["README.md", "rayflow/docs/*.md", "jobs/studies/*/tables.md"]
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 myst_heading_anchors = 4
 myst_enable_extensions = ["dollarmath"]
@@ -68,12 +51,11 @@ def complete(app: Any, page: str, source: list[str]) -> None:
     source[0] = re.sub(r"\[([^]\n]+)\]\(([^)#:\s]+)\)", link, source[0])
     if page.endswith("/tables"):  # its study links to it
         source[0] = f"---\norphan: true\n---\n# Tables: {page.split('/')[-2]}\n\n{source[0]}"
-    if page == "rayflow/python":
+    if page == "rayflow/docs/extend-in-python":
         source[0] += API
     for caption, pages in NAVIGATION.items() if page == root_doc else ():
-        source[0] += "\n".join(
-            ["\n```{toctree}", f":caption: {caption}", ":hidden:", ":glob:", *pages.split(), "```\n"]
-        )
+        paths = (f"rayflow/docs/{name}" for name in pages.split())
+        source[0] += "\n".join(["\n```{toctree}", f":caption: {caption}", ":hidden:", *paths, "```\n"])
 
 
 def add_index(app: Any, error: Exception | None) -> None:

@@ -42,7 +42,7 @@ _CORPUS = (
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """See tests/README.md."""
+    """See rayflow/docs/contribute.md."""
     parser.addoption("--all", action="store_true", help="run every test, whatever its markers")
     parser.addoption("--turn", type=int, help="run only this share of the selected slow and chaos tests")
     parser.addoption("--store-durations", action="store_true", help="update tests/durations.json")

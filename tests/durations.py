@@ -13,7 +13,7 @@ from statistics import mean
 import pytest
 
 QUICK_SECONDS = 0.3
-"""On the machine of tests/benchmarks/README.md, beside a second worker."""
+"""On the machine of rayflow/docs/evidence.md, beside a second worker."""
 
 
 def names(nodeid):

@@ -1,4 +1,4 @@
-"""Downloads what public_data.md lists: python3 tests/fetch_public_data.py DIRECTORY"""
+"""Downloads what rayflow/docs/contribute.md lists: python3 tests/fetch_public_data.py DIRECTORY"""
 
 import gzip
 import json

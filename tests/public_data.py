@@ -1,4 +1,4 @@
-"""Public datasets that some tests compare with. They are not in the repository: public_data.md has their sources."""
+"""Public datasets that some tests compare with. They are not here: rayflow/docs/contribute.md has their sources."""
 
 import os
 from pathlib import Path
@@ -11,7 +11,7 @@ DIRECTORY = Path(named).absolute() if (named := os.environ.get("RAYFLOW_TEST_DAT
 def missing(reason: str):
     """Skip the test, or fail it where everything was to be fetched."""
     (pytest.fail if os.environ.get("RAYFLOW_TEST_FETCHED") else pytest.skip)(
-        f"{reason}: see tests/public_data.md"
+        f"{reason}: see rayflow/docs/contribute.md"
     )
 
 

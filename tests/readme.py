@@ -1,4 +1,4 @@
-"""The README and the guides beside the code, as the tests read them."""
+"""The README and the manual, as the tests read them."""
 
 from __future__ import annotations
 
@@ -6,19 +6,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-GUIDES = {
-    path: path.read_text()
-    for path in (
-        ROOT / "README.md",
-        *sorted((ROOT / "cluster").rglob("*.md")),
-        *sorted((ROOT / "rayflow").rglob("*.md")),
-        *sorted((ROOT / "jobs").glob("*.md")),
-        *sorted((ROOT / "jobs" / "guides").glob("*.md")),
-        *sorted((ROOT / "jobs" / "studies").glob("*/README.md")),
-        ROOT / "tests" / "README.md",
-        ROOT / "tests" / "benchmarks" / "README.md",
-    )
-}
+GUIDES = {path: path.read_text() for path in (ROOT / "README.md", *sorted(ROOT.glob("rayflow/docs/*.md")))}
 TEXT = "\n".join(GUIDES.values())
 BLOCKS = re.findall(r"```(\w+)\n(.*?)```", TEXT, re.DOTALL)
 

@@ -20,16 +20,16 @@ from tests.readme import GUIDES, ROOT, block
 from tests.test_readme import plugins  # noqa: F401
 from tests.test_whole import finished_run, small_settings
 
-TRAINING = GUIDES[ROOT / "rayflow/training/README.md"]
-TROUBLESHOOTING = GUIDES[ROOT / "rayflow/pipeline/TROUBLESHOOTING.md"]
+TRAINING = GUIDES[ROOT / "rayflow/docs/train.md"]
+TROUBLESHOOTING = GUIDES[ROOT / "rayflow/docs/troubleshoot.md"]
 PAGES = (
-    "jobs/README.md",
-    "jobs/choosing.md",
-    "jobs/from_trl_and_verl.md",
-    "rayflow/losses/README.md",
-    "rayflow/selection/README.md",
-    "rayflow/training/README.md",
-    "rayflow/pipeline/TROUBLESHOOTING.md",
+    "rayflow/docs/train-on-gpus.md",
+    "rayflow/docs/choose-a-method.md",
+    "rayflow/docs/come-from-trl.md",
+    "rayflow/docs/choose-a-method.md",
+    "rayflow/docs/choose-a-method.md",
+    "rayflow/docs/train.md",
+    "rayflow/docs/troubleshoot.md",
 )
 EXAMPLES = [
     pytest.param(text, id=f"{page}-{number}")

@@ -13,7 +13,7 @@ from tests.readme import GUIDES, ROOT
 from tests.test_readme import plugins  # noqa: F401
 from tests.test_whole import finished_run, small_settings
 
-PAGE = GUIDES[ROOT / "rayflow/PLUGINS.md"]
+PAGE = GUIDES[ROOT / "rayflow/docs/extend-in-python.md"]
 SHOWN = {name: yaml.safe_load(text) for text, name in re.findall(r"\| `(\w+: .*)` \| `(\w+)` \|", PAGE)}
 
 

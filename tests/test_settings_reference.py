@@ -53,7 +53,7 @@ def loaded(data):
 
 
 def test_the_reference_is_up_to_date(page):
-    is_current = (ROOT / "rayflow/config/REFERENCE.md").read_text(encoding="utf-8") == page
+    is_current = (ROOT / "rayflow/docs/REFERENCE.md").read_text(encoding="utf-8") == page
     assert is_current, f"run: {REGENERATE}"
 
 

@@ -1,6 +1,6 @@
 # A rubric on a laptop: a model of 135M parameters learns to answer a customer's complaint with a short apology. A judge
 # of 350M parameters grades the responses on the same machine. A judge this small can check only simple criteria: for
-# real work, use a larger model. See rayflow/rewards/judge/README.md.
+# real work, use a larger model. See rayflow/docs/judge-responses.md.
 name: rubric
 seed: 1
 model: HuggingFaceTB/SmolLM2-135M-Instruct

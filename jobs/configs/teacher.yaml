@@ -3,7 +3,7 @@
 #   python -m vllm.entrypoints.openai.api_server --model HuggingFaceTB/SmolLM2-1.7B-Instruct --host 127.0.0.1 \
 #     --max-model-len 256 --kv-cache-memory-bytes 2G --block-size 32 --enforce-eager
 # or on a GPU with `vllm serve HuggingFaceTB/SmolLM2-1.7B-Instruct --host 127.0.0.1`.
-# For a commercial API, change url and model, and add token_env, price and budget: see rayflow/engines/README.md.
+# For a commercial API, change url and model, and add token_env, price and budget: see rayflow/docs/sample-responses.md.
 name: teacher
 seed: 1
 

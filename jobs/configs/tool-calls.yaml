@@ -1,6 +1,6 @@
 # The next tool call: a model of 350M parameters learns to follow the argument conventions in its tools' schemas. The
 # policy samples each assistant turn of a recorded conversation, and a verifier compares its calls with the recorded
-# ones. Nothing is executed. See rayflow/rewards/verifiers/tool_call.md.
+# ones. Nothing is executed. See rayflow/docs/verify-answers.md.
 name: tool-calls
 seed: 1
 

@@ -90,7 +90,7 @@ def pack_jobs(configs: Mapping[str, JobConfig], include: Sequence[str]) -> Packe
             largest = max(paths, key=lambda name: paths[name].stat().st_size)
             packed.warnings.append(
                 f"The job's files take {size >> 10} KiB ({largest} is the largest), and a ConfigMap holds 1 MiB, so "
-                "none of them is in the manifests. Build an image with your code (cluster/images.md)."
+                "none of them is in the manifests. Build an image with your code (rayflow/docs/set-up-a-cluster.md)."
             )
             return packed
         packed.files = JobFiles(

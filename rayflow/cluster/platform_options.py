@@ -132,7 +132,7 @@ class Patch(Options):
 
     Attributes:
         target: the objects to change.
-        patch: fields to merge into them (the rules are in cluster/kubernetes.md).
+        patch: fields to merge into them (the rules are in rayflow/docs/set-up-a-cluster.md).
     """
 
     target: PatchTarget

@@ -1,7 +1,7 @@
 """Names to classes: the one table of everything that a configuration can choose.
 
 A new loss, selection, pairing, reward, engine or data layout is one file and one line here. Then regenerate the
-settings reference: `rayflow settings > rayflow/config/REFERENCE.md`. A user's own class needs no line at all: its
+settings reference: `rayflow settings > rayflow/docs/REFERENCE.md`. A user's own class needs no line at all: its
 `kind` is "their_package.module:Class".
 """
 

@@ -1,1 +1,1 @@
-"""Notifications about jobs: Slack, a JSON webhook and a command. See README.md."""
+"""Notifications about jobs: Slack, a JSON webhook and a command."""

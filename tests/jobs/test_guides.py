@@ -59,7 +59,7 @@ def follow(tmp_path, monkeypatch, tiny_model):
         assert done.returncode == (1 if "# fails" in line else 3 if "# held back" in line else 0)
 
     def follow(name, skipped=(), **sft):
-        page = GUIDES[ROOT / (name if name.endswith(".md") else f"jobs/guides/{name}.md")]
+        page = GUIDES[ROOT / (name if name.endswith(".md") else f"rayflow/docs/{name}.md")]
         # An `sh` block installs rayflow, or never ends.
         for kind, text in re.findall(r"```(\w+)\n(.*?)```", page, re.DOTALL):
             if text.startswith(skipped):
@@ -81,7 +81,8 @@ def test_the_tickets_are_those_that_the_guide_shows_and_overwrite_nothing(tmp_pa
     monkeypatch.chdir(tmp_path)
     demo_tickets.main()
     assert (
-        "\n".join(Path("tickets.csv").read_text().splitlines()[:4]) in GUIDES[ROOT / "jobs/guides/table.md"]
+        "\n".join(Path("tickets.csv").read_text().splitlines()[:4])
+        in GUIDES[ROOT / "rayflow/docs/classify-a-table.md"]
     )
     messages = [row["Message"] for path in Path().rglob("*.csv") for row in rows_of(path)]
     assert len(set(messages)) == len(messages) == 490
@@ -91,7 +92,7 @@ def test_the_tickets_are_those_that_the_guide_shows_and_overwrite_nothing(tmp_pa
 
 @pytest.mark.long
 def test_from_a_table_to_answers(follow):
-    follow("table")
+    follow("classify-a-table")
     assert json.loads(Path("runs/tickets/summary.json").read_text())["choice"]["verdict"] == "better"
     answers = rows_of("answers.csv")
     assert [row["Ticket"] for row in answers] == [row["Ticket"] for row in rows_of("new.csv")]
@@ -108,7 +109,7 @@ def test_the_readmes_commands_lead_to_a_deployed_model(follow):
 
 @pytest.mark.long
 def test_from_a_reward_to_a_verdict(follow):
-    follow("reward")
+    follow("train-on-a-reward")
     summary = json.loads(Path("runs/titles/summary.json").read_text())
     # The fake engine ignores the weights, so nothing can be gained.
     assert (summary["choice"]["verdict"], summary["stop"]["reason"]) == ("no clear difference", "no_gain")
@@ -117,7 +118,7 @@ def test_from_a_reward_to_a_verdict(follow):
 
 @pytest.mark.long
 def test_from_ratings_to_a_retrained_reward(follow, capsys):
-    follow("ratings")
+    follow("learn-from-ratings")
     printed = capsys.readouterr().out
     assert "The reward agrees with the raters on" in printed
     assert f"Model: {Path.cwd()}/runs/title-reward/04-train/model" in printed
@@ -130,7 +131,9 @@ def test_from_ratings_to_a_retrained_reward(follow, capsys):
 
 @pytest.mark.slow
 def test_a_week_of_nights(follow):
-    follow("nights", num_epochs=60, learning_rate=1e-3)  # a gain of one team in six needs an accurate model
+    follow(
+        "run-a-week-of-nights", num_epochs=60, learning_rate=1e-3
+    )  # a gain of one team in six needs an accurate model
     causes = [line.split()[-1] for line in Path("deployed.txt").read_text().splitlines()]
     assert causes == ["gate", "gate", "rollback", "hand"]
     assert "Returns" in {row["response"] for row in rows_of("nightly.csv")}

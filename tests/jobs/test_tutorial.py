@@ -1,4 +1,4 @@
-"""The dry runs of jobs/README.md, with the shipped files and stand-ins of the real shapes.
+"""The dry runs of rayflow/docs/train-on-gpus.md, with the shipped files and stand-ins of the real shapes.
 
 `python -m tests.jobs.test_tutorial` writes their current output into the page.
 """
@@ -23,7 +23,7 @@ from rayflow.training.memory import model_size
 from tests.jobs.stand_ins import QWEN3_8B, write_all, write_model
 from tests.readme import ROOT, block
 
-PAGE = ROOT / "jobs" / "README.md"
+PAGE = ROOT / "rayflow/docs/train-on-gpus.md"
 NAMES = ("8b-node", "8b-lora")
 RUNS = re.findall(r"^rayflow run (jobs/configs/gpu/.*)$", PAGE.read_text().replace("\\\n", ""), re.MULTILINE)
 

@@ -82,4 +82,6 @@ def test_a_wrong_result_names_the_function(mine, function, message):
 
 
 def test_the_manual_shows_the_tested_function():
-    assert inspect.getsource(clipped) in (Path(rayflow.__file__).parent / "losses/custom.md").read_text()
+    assert (
+        inspect.getsource(clipped) in (Path(rayflow.__file__).parent / "docs/extend-in-python.md").read_text()
+    )

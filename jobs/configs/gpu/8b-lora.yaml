@@ -1,4 +1,4 @@
-# A LoRA adapter (QLoRA) for an 8B chat model on one 24 GB GPU. The tutorial is jobs/README.md.
+# A LoRA adapter (QLoRA) for an 8B chat model on one 24 GB GPU. The tutorial is rayflow/docs/train-on-gpus.md.
 # This configuration passes a dry run. It has not been run on a GPU, and its hyperparameters are not tuned.
 name: 8b-lora
 seed: 1

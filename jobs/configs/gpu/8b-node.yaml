@@ -1,4 +1,4 @@
-# Full fine-tuning of an 8B chat model on one node with eight 80 GB GPUs. The tutorial is jobs/README.md.
+# Full fine-tuning of an 8B chat model on one node with eight 80 GB GPUs. The tutorial is rayflow/docs/train-on-gpus.md.
 # This configuration passes a dry run. It has not been run on GPUs, and its hyperparameters are not tuned.
 name: 8b-node
 seed: 1

@@ -1,4 +1,4 @@
-# One round of the recipe (jobs/choosing.md): the best against the worst of 8 samples, with DPO and an NLL term, on the
+# One round of the recipe (rayflow/docs/choose-a-method.md): the best against the worst of 8 samples, with DPO and an NLL term, on the
 # half of the prompts with the largest reward margins.
 extends: ../sentiment.yaml
 name: margin-dpo-nll

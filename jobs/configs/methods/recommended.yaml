@@ -1,4 +1,4 @@
-# For one round on few prompts (jobs/choosing.md): rejection sampling at any reward scale, SFT on the better response of
+# For one round on few prompts (rayflow/docs/choose-a-method.md): rejection sampling at any reward scale, SFT on the better response of
 # each pair, and a small DPO term.
 extends: ../sentiment.yaml
 name: recommended

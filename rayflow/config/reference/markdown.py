@@ -18,13 +18,13 @@ from rayflow.config.reference.catalog import (
 from rayflow.config.yaml_reader import as_yaml
 from rayflow.core.options import DEFAULT_KINDS
 
-REGENERATE = "rayflow settings > rayflow/config/REFERENCE.md"
+REGENERATE = "rayflow settings > rayflow/docs/REFERENCE.md"
 
 _INTRODUCTION = f"""\
 <!-- Generated from the docstrings of the options classes. Edit those, then run: {REGENERATE} -->
 # Settings reference
 
-Every setting of every job and built-in plugin. [Configuration](README.md) explains files, `extends` and `--set`.
+Every setting of every job and built-in plugin. [Configuration](configure-a-project.md) explains files, `extends` and `--set`.
 `rayflow settings WORD` searches this page, and `rayflow show FILE` prints the values that a job will use.
 
 - A key is a dotted path, as `--set` takes it. `[]` stands for a list entry, and `NAME` for a name that you choose.

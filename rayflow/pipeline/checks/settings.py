@@ -123,7 +123,7 @@ def loss_advice(config: RunConfig) -> list[str]:
         return []
     return [
         "train.loss is not set, so this run uses DPO alone. The recommended recipe has train.loss: margin_dpo_nll, "
-        "in rounds (see jobs/choosing.md)."
+        "in rounds (see rayflow/docs/choose-a-method.md)."
     ]
 
 

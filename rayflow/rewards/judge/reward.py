@@ -1,4 +1,4 @@
-"""The reward `judge`: a language model rates each response, or checks it against a rubric. See `README.md`."""
+"""The reward `judge`: a language model rates each response, or checks it against a rubric."""
 
 from __future__ import annotations
 

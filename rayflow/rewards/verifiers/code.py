@@ -1,4 +1,4 @@
-"""The verifier `code`: a response's Python against the row's tests, in a sandbox. `code.md` is its manual.
+"""The verifier `code`: a response's Python against the row's tests, in a sandbox.
 
 The tests and the response run in two confined processes. The tests call the response through a pipe and compare the
 data that comes back, so the response sees no expected value and cannot report its own success.

@@ -1,7 +1,7 @@
 """The 25 constraints of IFEval, under its names and arguments. No check downloads data or draws a random number.
 
 Each check takes the response and the row's arguments. The annotations of its parameters say how they are validated.
-`constraints.md` lists where a verdict is meant to differ from the official checker's.
+rayflow/docs/verify-answers.md lists where a verdict is meant to differ from the official checker's.
 
 Source: Zhou et al., Instruction-Following Evaluation for Large Language Models, arXiv:2311.07911, Table 1.
 """

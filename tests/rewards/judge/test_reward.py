@@ -235,7 +235,7 @@ def test_scoring_outside_a_run_gives_nan_for_the_missing_answer_alone():
 
 
 def test_the_manuals_examples_are_valid_and_its_row_has_a_rubric():
-    manual = GUIDES[ROOT / "rayflow/rewards/judge/README.md"]
+    manual = GUIDES[ROOT / "rayflow/docs/judge-responses.md"]
     blocks = [yaml.safe_load(text)["reward"] for text in re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL)]
     rewards = [build("reward", reward_options(block)) for block in blocks]
     prompt = read_row(json.loads(re.search(r"```json\n(.*?)```", manual, re.DOTALL)[1]))

@@ -334,7 +334,7 @@ def test_settings_name_other_columns() -> None:
 
 
 def test_the_manuals_examples_run() -> None:
-    page = (ROOT / "rayflow" / "rewards" / "verifiers" / "code.md").read_text()
+    page = (ROOT / "rayflow/docs/verify-answers.md").read_text()
     (settings,), (rows,) = (re.findall(rf"```{kind}\n(.*?)```", page, re.DOTALL) for kind in ("yaml", "json"))
     verifier = started(**yaml.safe_load(settings)["reward"])
     for line, response in zip(rows.splitlines(), (ADD, SCRIPT), strict=True):

@@ -49,7 +49,7 @@ def differences(official, name, arguments, responses):
 
 
 def test_the_page_lists_every_constraint_whose_verdicts_differ(official):
-    page = (Path(__file__).parents[3] / "rayflow/rewards/verifiers/constraints.md").read_text()
+    page = (Path(__file__).parents[3] / "rayflow/docs/verify-answers.md").read_text()
     listed = page.partition("## Differences")[2]
     for name, arguments, met, unmet in CASES:
         responses = [text for text in (*met, *unmet) if len(text) < 1000]

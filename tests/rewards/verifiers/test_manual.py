@@ -9,7 +9,7 @@ from tests.readme import GUIDES, ROOT
 from tests.rewards.verifiers.test_small_verifiers import made, row
 
 pytest.importorskip("math_verify")
-PAGE = GUIDES[ROOT / "rayflow" / "rewards" / "verifiers" / "README.md"]
+PAGE = GUIDES[ROOT / "rayflow/docs/verify-answers.md"]
 EXAMPLES = {
     "math": (row("18"), "#### 18"),
     "exact": (row("Paris"), "Answer: PARIS"),

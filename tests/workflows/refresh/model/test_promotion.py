@@ -435,6 +435,6 @@ def test_the_guide_has_a_valid_configuration_and_every_setting(tmp_path: Path) -
     path = tmp_path / "nightly.yaml"
     path.write_text(block("yaml", "# nightly.yaml\nname: assistant"))
     assert load_config(path, [], RefreshConfig).refresh.trains
-    guide = GUIDES[ROOT / "rayflow" / "workflows" / "refresh" / "README.md"]
+    guide = GUIDES[ROOT / "rayflow/docs/refresh-nightly.md"]
     for options in (PromoteOptions, GateOptions, RetentionOptions):
         assert [name for name in options.model_fields if f"`{name}`" not in guide] == []
