@@ -99,7 +99,8 @@ def diagnose(
     """Choose select.beta from stored scores: the reward, KL divergence and acceptance rate of each beta.
 
     Loads no model. For a verifier, it shows pass@k and the gain from more candidates. With `by_task`, it shows each
-    task separately.
+    task separately. For a run without a beta, it prints the reward of the best of N candidates, and the betas are
+    in diagnose.html.
     """
     from rayflow.report.diagnose.command import diagnose
 

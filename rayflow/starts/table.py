@@ -188,6 +188,8 @@ def _fit_other_columns(fit: Fit, table: Table, rows: list[dict[str, Any]]) -> No
         return
     fit.source["detect_columns"] = False
     used = {standard(name) for name in (*template_fields(table.template), table.answer or "")}
+    if others := [name for name in rows[0] if standard(name) not in {*used, *KNOWN["system"]}]:
+        fit.told.append(f"Columns that are not in the template: {', '.join(others)}.")
     for name in (name for name in rows[0] if standard(name) in set(KNOWN["system"]) - used):
         if "system" in fit.source.get("columns", {}):
             return

@@ -55,11 +55,11 @@ def test_one_table_becomes_training_and_evaluation_prompts(tiny_model, monkeypat
 
 def test_an_unread_column_is_named_once_for_both_splits(tiny_model):
     Path("tickets.csv").write_text(Path("tickets.csv").read_text().replace("Ticket ID", "Ticket"))
-    command("init", *TABLE)
-    assert (
-        command("run", "run.yaml", "--dry-run", f"--set=model={tiny_model}").count("'Ticket' is not read")
-        == 1
-    )
+    assert "Columns that are not in the template: Ticket." in command("init", *TABLE)
+    dry_run = ("run", "run.yaml", "--dry-run", f"--set=model={tiny_model}")
+    assert "is not read" not in command(*dry_run)
+    Path("run.yaml").write_text(Path("run.yaml").read_text().replace("columns: false", "columns: true"))
+    assert command(*dry_run).count("'Ticket' is not read") == 1
 
 
 def test_without_a_template_the_columns_are_offered(tiny_model):

@@ -55,6 +55,14 @@ def test_a_run_s_reward_that_a_list_of_numbers_games_is_found(data: str, tmp_pat
     assert result.exit_code == 1
     assert "A wrong response (numbers listed) passes in 3 of 3 rows." in result.stdout
     assert "Row 1, numbers listed: reward 1" in result.stdout
+    assert result.stdout.startswith(f"Reward '{__name__}:lenient'")
+
+
+def test_without_a_gold_answer_no_note_compares_with_one(tmp_path: Path) -> None:
+    (tmp_path / "prompts.jsonl").write_text('{"question": "Why?"}')
+    _, found = tried(str(tmp_path / "prompts.jsonl"), "--reward", "rayflow.rewards.length:num_words")
+    (note,) = [each for each in found["notes"] if "gold" in each]
+    assert note.startswith("No row has a gold answer")
 
 
 def test_rows_and_responses_without_a_reward_are_problems(data: str) -> None:

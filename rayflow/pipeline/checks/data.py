@@ -119,7 +119,10 @@ class Looked:
 
     def warnings(self) -> list[str]:
         """What may have been meant otherwise, beginning with the source's name."""
-        told = [*([] if self.returns_all_rows else self.survey.warnings(self.rewarded)), *self.doubts]
+        # With `detect_columns: false`, the user has chosen the template's columns, and the others are unread by intent.
+        is_chosen = self.source.prompt_template and not self.source.detect_columns
+        rewarded = None if is_chosen else self.rewarded
+        told = [*([] if self.returns_all_rows else self.survey.warnings(rewarded)), *self.doubts]
         told += self.survey.ignored_checks(self.rewarded) if self.has_reward else []
         if self.stale:
             told.append(

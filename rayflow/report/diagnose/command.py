@@ -48,7 +48,10 @@ def diagnose(
     else:
         page = write_diagnosis(first.beta, about, output or folder, first.rates, first.remark)
         findings = list(_task_findings([replace(first, beta=None)], run)) if first.rates else []
-        findings += [Notice(f"{lead(first.beta)}\n", "paragraph"), *beta_findings(first.beta, run)]
+        if first.beta.own_kind or betas or num_accepted is not None or kl_budget is not None:
+            findings += [Notice(f"{lead(first.beta)}\n", "paragraph"), *beta_findings(first.beta, run)]
+        else:  # the run uses no beta, so only the page lists them
+            findings += [*_candidate_findings(first.beta), _advice(first.beta, run)]
     return [*findings, Notice(str(page), label="Diagnosis:")]
 
 
@@ -100,7 +103,16 @@ def beta_findings(diagnosis: Diagnosis, run: str = "RUN") -> Iterator[Finding]:
             f"underestimated (KL cannot exceed log {diagnosis.num_candidates} = {diagnosis.max_kl:.2f})",
             "paragraph",
         )
-    yield from (Notice(""), _count_table(diagnosis))
+    yield Notice("")
+    yield from _candidate_findings(diagnosis)
+    if enough := candidates(diagnosis):
+        yield Notice(f"\n{enough}", "paragraph")
+    yield _advice(diagnosis, run)
+
+
+def _candidate_findings(diagnosis: Diagnosis) -> Iterator[Finding]:
+    """What holds for every selection: the gain from more candidates, and the correlation with length."""
+    yield _count_table(diagnosis)
     length = diagnosis.length
     yield Notice(
         "\nReward and length in tokens, Pearson and Spearman correlation: within prompts "
@@ -108,12 +120,13 @@ def beta_findings(diagnosis: Diagnosis, run: str = "RUN") -> Iterator[Finding]:
         f"over all responses {words.fixed(length.pearson, 2)} and {words.fixed(length.spearman, 2)}",
         "paragraph",
     )
-    if enough := candidates(diagnosis):
-        yield Notice(f"\n{enough}", "paragraph")
+
+
+def _advice(diagnosis: Diagnosis, run: str) -> Notice:
     purpose = (
         "To select with it" if diagnosis.own_kind else "This run uses no beta. To try rejection sampling"
     )
-    yield Notice(f"\n{purpose}: {command(diagnosis, run)}")
+    return Notice(f"\n{purpose}: {command(diagnosis, run)}")
 
 
 def _beta_table(diagnosis: Diagnosis) -> Table:

@@ -46,7 +46,8 @@ def _outcomes(outcomes: Outcomes) -> dict[str, Any]:
 
 def trial_findings(trial: Trial, tolerance: float) -> Iterator[Finding]:
     """The counts, the examples, the cost, and last the problems."""
-    yield Notice(f"Reward '{trial.reward}' on {count(trial.num_rows, 'row')} of {trial.source}", "heading")
+    name = trial.function or trial.reward
+    yield Notice(f"Reward '{name}' on {count(trial.num_rows, 'row')} of {trial.source}", "heading")
     yield _table(trial)
     for reason, rows in trial.unreadable.most_common():
         yield Notice(f"Not read: {count(rows, 'row')} ({reason}).")

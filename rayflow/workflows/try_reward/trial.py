@@ -80,6 +80,7 @@ class Trial:
         unscorable: rows that the reward cannot score, whatever the response.
         outcomes: by kind of response, the gold answer first.
         seconds_per_prompt: median wall-clock time for `num_candidates` responses; None if no prompt was scored.
+        function: "module:name", if the reward is a Python function.
     """
 
     reward: str
@@ -93,6 +94,7 @@ class Trial:
     seconds_per_prompt: float | None = None
     num_timeouts: int = 0
     notes: list[str] = field(default_factory=list)
+    function: str | None = None
 
     def problems(self, tolerance: float) -> list[str]:
         """A sentence for each fault that more than the fraction `tolerance` of the rows have."""
@@ -149,6 +151,8 @@ def _run_trial(subject: Subject, limit: int, num_candidates: int) -> Trial:
         )
     prompts, unreadable = _first_rows(subject, limit)
     trial = Trial(subject.reward.kind, subject.source.name, len(prompts), num_candidates, unreadable)
+    if subject.reward.kind == "rule":
+        trial.function = subject.reward.function
     start = time.monotonic()
     reward.setup()
     tokenize_with(reward, subject.model)
@@ -171,7 +175,7 @@ def _run_trial(subject: Subject, limit: int, num_candidates: int) -> Trial:
             "No row has a gold answer, so it was not tested that a right response passes. To test that, add a "
             "column `target` with a good response."
         )
-    if not reward_needs(reward).verifier:
+    elif not reward_needs(reward).verifier:
         trial.notes.append(
             "The reward is not a verifier: a wrong response passes if it scores at least as high as the gold "
             "answer."

@@ -119,6 +119,8 @@ def test_the_advised_command_makes_pairs_from_a_run_with_few_candidates(settings
     settings["sample"]["num_candidates"] = 8
     plan, _ = run_data(RunConfig.model_validate(settings | {"select": "all", "pair": "best_worst"}))
     printed = CliRunner().invoke(app, ["diagnose", str(plan.config.root)]).output
+    assert "best of" in printed and "recommended" not in printed
+    assert "recommended" in CliRunner().invoke(app, ["diagnose", str(plan.config.root), "--beta=1"]).output
     (advice,) = re.findall(r"To try rejection sampling: rayflow (.+)", printed)
     done = CliRunner().invoke(app, [*shlex.split(advice), "--name", "advised"])
     assert done.exit_code == 0, done.output
