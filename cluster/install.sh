@@ -27,7 +27,7 @@ esac
 
 [ "$(uname -s)" = Linux ] || {
   echo "rayflow needs Linux, because vLLM has no wheels for $(uname -s). On Windows, use WSL 2." \
-    "On a Mac, use a Linux container or virtual machine: see rayflow/docs/train-on-gpus.md." >&2
+    "On a Mac, use a Linux container or virtual machine: see rayflow/docs/install.md." >&2
   exit 1
 }
 "$python" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] <= (3, 14))' || {

@@ -185,10 +185,28 @@ COMMANDS = [
 ]
 
 
+EIGHT_GPUS = """\
+name: mine
+model: Qwen/Qwen2.5-7B-Instruct
+prompts:
+  train: {path: prompts.jsonl}
+  evaluation: {path: held-out.jsonl}
+sample: {max_tokens: 512, engine: {kind: vllm, max_model_len: 4096, tensor_parallel_size: 2}}
+reward: {kind: classifier, model: org/reward-model}
+train: {learning_rate: 5.0e-7, batch_size: 32, zero_stage: 3}
+compute:
+  shard_size: 64
+  sample: {num_workers: 3, num_gpus: 2, in_flight: 4}     # sampling and scoring run together, on all 8
+  score: {num_workers: 2, num_gpus: 1}
+  reference: {num_workers: 8, num_gpus: 1}
+  train: {num_workers: 8, num_gpus: 1}
+"""
+
+
 def test_the_own_configuration_fits_the_machine_that_it_names(tmp_path: Path) -> None:
     path = tmp_path / "mine.yaml"
     box = {"name": "box", "num_cpus": 64, "num_gpus": 8}
-    path.write_text(block("yaml", "# mine.yaml"))
+    path.write_text(EIGHT_GPUS)
     config = load_config(path, [f"compute.nodes=[{json.dumps(box)}]"])
     placed = place(build_run_plan(config))
     assert placed["sample"] == {"box": 3} and placed["train"] == {"box": 8}

@@ -102,7 +102,15 @@ def init(
     *,
     context: typer.Context,
 ) -> None:
-    """Create a project: run.yaml, night.yaml and a JSON Schema for editors, with sample prompts or for your table."""
+    """Create a project: run.yaml, night.yaml and a JSON Schema for editors, with sample prompts or for your table.
+
+    With --data and --answer, up to 30 labels are listed at the start of the prompt. Several labels in a cell, joined
+    by a comma, a semicolon or a bar, match in any order. For a list of other texts, the first item is trained and any
+    item is right. A column `system` that holds sentences is the system message.
+
+    A tenth of the prompts is held out: at least 30 and four for each label, and at most 500 and a fifth. The dry run
+    warns if the trained text does not get full marks, and stops if it is also in the prompt.
+    """
     from rayflow.errors import ConfigError
     from rayflow.starts.project import PROJECT, write_project
     from rayflow.starts.table import Table

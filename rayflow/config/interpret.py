@@ -1,6 +1,18 @@
-"""What typed settings mean, alike for YAML files, `--set` and the Python API: paths, escapes, booleans and names.
+r"""What typed settings mean, alike for YAML files, `--set` and the Python API: paths, escapes, booleans and names.
 
 This runs once, before validation, and goes by a setting's key. The settings of a plugin are the plugin's to interpret.
+
+- In a path, `$DISK`, `${DISK}` and `${DISK:-/tmp}` are expanded when the configuration is read, and an unset or empty
+  variable is an error. A `$` in the name of an existing file is kept. A model's path and `~` are expanded on the node
+  that uses them.
+- `no`, `off` and `"false"` are false for a boolean, also in `template_kwargs` and `extra`.
+- In `stop`, `chat.system`, `chat.thoughts` and `prompt_template`, `\n` is a line break, and `\\n` a backslash and an n.
+  `\t` and `\r` are escapes too, unless a lower-case letter follows, so LaTeX such as `\text` and `\neq` is unchanged.
+  YAML's double quotes and block scalars have only YAML's own escapes.
+- `1.10`, `no` and `2026-01-31` stay strings for a name, split, revision or other string.
+- Without quotes, `1e-5` is a number and `None` is null.
+- `--set 'chat.system=Rules: be brief'` takes all text after `=`, unless it starts with a quote or `[`.
+- A file or a `--set` value is limited to 4 MiB, 50,000 keys and values, and 64 levels. A YAML alias counts as a copy.
 """
 
 from __future__ import annotations

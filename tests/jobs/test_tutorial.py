@@ -15,6 +15,7 @@ from unittest import mock
 
 import pytest
 import yaml
+from typer.main import get_command
 from typer.testing import CliRunner
 
 from rayflow.cli.app import app
@@ -216,8 +217,16 @@ def test_given_responses_are_planned_with_their_own_lengths(tmp_path: Path) -> N
 
 
 def test_the_index_names_every_configuration() -> None:
+    index = PAGE.with_name("configure-a-project.md").read_text()
     for path in (ROOT / "jobs" / "configs").iterdir():
-        assert f"](configs/{path.name})" in PAGE.read_text(), path.name
+        assert f"](../../jobs/configs/{path.name})" in index, path.name
+
+
+def test_the_list_of_commands_is_complete() -> None:
+    table = PAGE.with_name("configure-a-project.md").read_text().partition("| command |")[2]
+    rows = table.partition("\n\n")[0].splitlines()[2:]
+    listed = {name for row in rows for name in re.findall("`(.+?)`", row.split("|")[1])}
+    assert listed == {name for name, command in get_command(app).commands.items() if not command.hidden}
 
 
 if __name__ == "__main__":
