@@ -286,7 +286,7 @@ class Night:
         elif done.unchanged:
             inform(f"Nothing has changed: version {done.version} stays.")
         elif done.promoted:
-            emit(Notice(f"version {done.version}.", "success", label="Promoted"))
+            emit(Notice(f"version {done.version}.", "success", label="Released"))
         else:
             warn(f"version {done.version} was written, readers do not get it.", label="Held back:")
             self._list(done.reasons)

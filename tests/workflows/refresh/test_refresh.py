@@ -64,7 +64,7 @@ def test_the_log_probabilities_of_every_candidate_are_asked_for(nightly: Nightly
 
 
 def test_a_day_that_is_done_is_not_done_again(nightly: Nightly) -> None:
-    assert nightly.run(DAYS[0]) == 0
+    assert nightly.run(DAYS[0]) == 0 and "Released version" in nightly.said and "Promoted" not in nightly.said
     nightly.asked()
     nightly.write(range(30))
     assert nightly.run(DAYS[0]) == 0 and "Already done" in nightly.said
