@@ -21,7 +21,7 @@ sample:
 
 # VADER's sentiment of the response, in [-1, 1], minus 1 if it was truncated at max_tokens. Longer texts contain more
 # positive words, so without the penalty the policy stops ending its responses. Any "module:function" works here.
-reward: {kind: rule, function: "rayflow.rewards.sentiment:compound", missing_eos_penalty: 1}
+reward: {kind: function, function: "rayflow.rewards.sentiment:compound", missing_eos_penalty: 1}
 
 # Statistical rejection sampling, 64 -> 8 (Algorithm 1), then every pair of them.
 select: {kind: rejection, beta: 0.5, num_accepted: 8}

@@ -1,4 +1,15 @@
-"""Signs that a policy has collapsed, whatever its reward says: its responses beside the baseline's, by words."""
+"""Signs that a policy has collapsed, whatever its reward says: its responses beside the baseline's, by words.
+
+The report opens with a warning in either case:
+
+- The mean length fell below two thirds of the baseline's, with and without the baseline's repetitive responses.
+- The fraction of responses that are repetitive, copied from the prompt, off topic, or identical across prompts rose
+  by more than 15 percentage points. Each is checked separately. A quote from the prompt does not count as identical,
+  unless more than a tenth of the prompts get it.
+
+The report also names a phrase of four words that the prompts do not contain, if at least 10 responses have it and
+their fraction rose by more than 25 points. The numbers are under `collapse` in `summary.json`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,11 @@
-"""What follows from ratings: preference pairs, the reward's agreement with them, and models that they find worse."""
+"""What follows from ratings: preference pairs, the reward's agreement with them, and models that they find worse.
+
+Two responses are a pair if more raters put them in one order than in the other. A vote for the best response takes
+precedence over the quality ratings. A pair may have an empty response.
+
+Pairs of evaluation prompts have `from_evaluation: true`. They train a reward only if its data has no other rows, and
+a verdict by that reward then skips those prompts.
+"""
 
 from __future__ import annotations
 

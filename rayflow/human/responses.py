@@ -1,4 +1,8 @@
-"""What raters get to compare: the models' responses to evaluation prompts, or two candidates of a training prompt."""
+"""What raters get to compare: the models' responses to evaluation prompts, or two candidates of a training prompt.
+
+The two candidates are random. They come from a run, from its latest round, or from the newest rows of a nightly
+table.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The texts that an export has shown to raters, to which a rating that comes back with its texts is matched."""
+"""The texts that an export has shown to raters, to which a rating that comes back with its texts is matched.
+
+Ratings of other texts are skipped and counted. The import fails if no rating matches.
+"""
 
 from __future__ import annotations
 

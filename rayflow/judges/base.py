@@ -2,6 +2,9 @@
 
 A judge writes; what a verdict is, is read from its words elsewhere (`judges.verdict`), the same for all. A judge may
 also offer token probabilities: see `JudgeNeeds`.
+
+A custom judge needs `Config`, `models`, `setup`, `answers` and `close` (see `Judge`). For expected values, add one of
+the methods in `JudgeNeeds`. An engine plugin gives them through `next_token_logprobs` (see `EngineNeeds`).
 """
 
 from __future__ import annotations

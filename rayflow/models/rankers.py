@@ -7,6 +7,9 @@ encoder   AutoModelForTokenClassification   the mean logit of A's tokens minus t
 
 A small encoder does not learn the comparison from one logit at [CLS]. Pooling each response is the idea of PairRanker
 (arXiv:2306.02561).
+
+Training reshuffles the order of the responses every epoch. The prompt and both responses must fit the context; T5's
+is its tokenizer's `model_max_length`.
 """
 
 from __future__ import annotations

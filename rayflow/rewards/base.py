@@ -3,6 +3,9 @@ each.
 
 `scored` also takes a reward's penalty from responses that were cut, and returns what is behind the rewards:
 the parts of a reward that has several, or both orders' judgements of a pairwise one.
+
+A plugin has `missing_eos_penalty` and `guards` if its `Config` derives from `PointwiseOptions`. If it has
+`components`, the penalty is subtracted from their sum.
 """
 
 from __future__ import annotations

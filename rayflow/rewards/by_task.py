@@ -1,4 +1,8 @@
-"""One reward for each task: a column of the row, or its source in a mixture, chooses the reward."""
+"""One reward for each task: a column of the row, or its source in a mixture, chooses the reward.
+
+The task is stored with the scores. If all rewards are verifiers, right responses are paired with wrong ones by
+default.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Rewards in a chain, cheap ones first: each member sees only the responses that the members before it have passed."""
+"""Rewards in a chain, cheap ones first: each member sees only the responses that the members before it have passed.
+
+A reward below `rejected_reward` is raised to it, so a rejected response never beats one that passed. The report
+counts the reasons: the filter's own, `rejected by NAME`, or `raised to rejected_reward`. If a judge returns no rating
+for a response, its reward stays missing.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +52,7 @@ class ChainReward:
             members: the filters in order, then the reward that scores the remaining responses.
             rejected_reward: the reward of a response that a filter rejects, and the lower bound of all rewards. If
                 unset, 0 if the last member is a verifier, and -1 if it is a judge. Required with any other last
-                member.
+                member. Keep it below the last member's rewards.
         """
 
         kind: str = "chain"

@@ -74,7 +74,8 @@ class EnsembleReward:
         """A weighted sum of several rewards.
 
         Attributes:
-            members: the rewards to add up, at least one. Two members of the same kind need names.
+            members: the rewards to add up, at least one. Two members of the same kind need names. A row fails if
+                every member is a TRL function that returns None for it.
             normalize: "none" adds the raw rewards. "standardize" first scales each member's rewards within a prompt
                 to mean 0 and standard deviation 1 (all 0 if they are equal). Standardized rewards, also those of a
                 nested ensemble, cannot be combined with pairwise members.

@@ -2,6 +2,13 @@
 
 A verifier alone is gamed within a few steps, since three words meet most constraints. The guards count words, so they
 need no model; they catch a collapse, and do not measure quality.
+
+Stemming and stop words are English. In Chinese, Japanese and Thai each character counts as a word, and the n-grams
+are two or four times as long.
+
+`constraints` skips a guard that contradicts the row's instructions, such as `min_words` with "less than 15 words". If
+a response has to repeat the request, the guards check only what follows it; otherwise a policy learns to echo the
+prompt and stop. A postscript in the first line does not count as an answer either.
 """
 
 from __future__ import annotations

@@ -43,14 +43,16 @@ class HttpReward:
         """A remote reward server, called over HTTP with batching and retries.
 
         Attributes:
-            batch_size: responses per request; the protocol "nemo_gym" always sends one.
+            batch_size: responses per request; the protocol "nemo_gym" always sends one. For "tei", set 32 unless the
+                server was started with more.
             protocol: the server's API. "rayflow" posts {"items": [...]} and expects {"rewards": [...]}. The others
                 are the APIs of OpenRLHF, Text Embeddings Inference ("tei"), vLLM and NeMo Gym.
             tokenizer: directory or Hub id of the served model, whose chat template renders chat prompts as text.
                 For the protocols "openrlhf", "tei" and "vllm".
             extra: additional fields of every request, such as `model` for a server that hosts several models.
             max_length: the length in tokens at which the server truncates; a longer text fails its row. If unset,
-                2,048 for "openrlhf", and no limit for the other protocols.
+                2,048 for "openrlhf", and no limit for the other protocols. The check is exact only with a
+                `tokenizer`.
         """
 
         HARDWARE: ClassVar[frozenset[str]] = HttpOptions.HARDWARE | {"batch_size"}

@@ -4,6 +4,8 @@
     200          {"reward": 1.0, ..}
 
 Servers that need a session (`/seed_session`) or tool calls are not supported.
+
+The target is sent as `expected_answer`, unless the row has that column. A result with `mask_sample` fails the row.
 """
 
 from __future__ import annotations

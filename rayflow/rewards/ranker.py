@@ -3,6 +3,10 @@
 Row in: a prompt with its responses. Row out: probabilities for pairs of them, or one reward each: every
 candidate is then compared with one of its siblings, in n - 1 comparisons (Eq 7).
 
+Each pair is compared in both orders. A label uses the mean of the two probabilities, and a reward the mean of the two
+log-odds. Training pairs are labelled by new comparisons, in the pool `compute.label`. If no stage needs rewards, as
+with RAFT by tournament or a tournament of the first k candidates, scoring is skipped, which halves the comparisons.
+
 Source: RSO, arXiv:2309.06657, section 3.3; SLiC-HF, arXiv:2305.10425.
 """
 

@@ -46,17 +46,20 @@ class RuleReward:
 
         Attributes:
             function: the function as "module:function", importable on every node. Editing its code makes stored
-                scores stale (see `on_code_change`).
+                scores stale (see `on_code_change`). For a factory such as TRL's `get_soft_overlong_punishment`, call
+                it in your module and name the result.
             arguments: maps parameter names to what they receive: "response", "prompt", "question", "target",
                 "messages", "column:NAME", or null for Python's None.
             verifier: declares that rewards are in [0, 1] and that 1 means right. By default the run then pairs
                 correct with wrong responses.
-            reasoning: whether the function receives the reasoning trace before the answer. If unset, it does if it has
-                the signature of TRL or verl, and its module imports TRL or looks for <think> tags.
-            timeout_s: time limit per call, in wall-clock seconds; null disables it.
+            reasoning: whether the function receives the reasoning trace before the answer. If unset, it does if it
+                has the signature of TRL or verl, and its module imports TRL or looks for <think> tags. If every
+                function of a reward receives the trace, responses that ended in it are scored too.
+            timeout_s: time limit per call, in wall-clock seconds; null disables it. The `async` calls for one prompt
+                run concurrently, and share the limit.
             in_process: call the function in the worker's own process, without a time limit, instead of in a child
                 process.
-            trial: test the function on a dataset row before sampling.
+            trial: test the function on a dataset row before sampling. Its response is the target, or a placeholder.
         """
 
         HARDWARE = frozenset({"timeout_s", "in_process", "trial"})

@@ -1,6 +1,6 @@
 """The demonstration's reward: how positive a response sounds, without a model.
 
-Use it as `reward: {kind: rule, function: rayflow.rewards.sentiment:compound}`.
+Use it as `reward: {kind: function, function: rayflow.rewards.sentiment:compound}`.
 """
 
 from __future__ import annotations

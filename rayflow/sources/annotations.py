@@ -2,6 +2,22 @@
 
 An export does not have the types of its questions, and some lack ranks or statuses. Only all rows of a file together
 show which question compares the responses, and whether its answers can be trusted. So a file is read as a whole.
+
+- Label Studio: `Pairwise`, a `Ranker` without buckets, or `Choices` named `best`; exported as JSON, JSON-MIN, CSV or
+  TSV. A `Ranker` that is submitted untouched is a vote for the order that was shown.
+- Argilla 1 and 2: `RankingQuestion`, or a `LabelQuestion` named `best`; exported as a Hub dataset.
+
+A project has one question that compares the responses. Ticked boxes, buckets and star ratings make no pairs. The
+responses are numbered fields, such as `answer1` and `answer2`, or `response_a` and `response_b`. A label is a field's
+name, or ends in the same number or letter, or is `tie`.
+
+A rater has one vote on a task, from the latest annotation. Cancelled, draft and discarded answers are skipped, and so
+are tasks without a majority. Suggestions and predictions are never read.
+
+Argilla's Python client drops the ranks in `to_json`, `to_list`, `to_datasets` and `to_hub`. A list without ranks is
+read as a ranking only if every rater's order varies between records. `to_json` and `to_list` also lack an answer's
+status. They are read only if all completed records have equally many raters, and no pending record can have a
+submitted answer. Any other such file fails with an error that names the export to use.
 """
 
 from __future__ import annotations

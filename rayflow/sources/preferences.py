@@ -1,4 +1,8 @@
-"""Everything that a reward model learns from, in one stream: pairs, rankings, and ratings of single responses."""
+"""Everything that a reward model learns from, in one stream: pairs, rankings, and ratings of single responses.
+
+The loss of a single rating is the binary cross-entropy of the score. The evaluation pairs a good response with a bad
+response to another prompt, so chance is 50% however rare the bad ones are.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,13 @@
 
 Read are the messages of OpenAI's chat and Responses APIs, Anthropic's content blocks, ShareGPT's `function_call` and
 `observation` turns, and Hermes's tags in the text.
+
+A row has `tools` or `functions`. Calls may also be NeMo Gym's `expected_action`, or be in a column `answers`,
+`tool_calls`, `completion` or `target`, as in xLAM, whose parameters become a JSON schema.
+
+Consecutive assistant turns are joined. Call ids are replaced, and reasoning in its own fields or blocks is dropped.
+Under `source: sampled` a preference gives one prompt, whose target is the first turn in which `chosen` differs. A row
+fails if its recorded turn looks like a call in another notation, such as `[tide(port="Brest")]` or bare JSON.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ sample:
   engine: {kind: vllm, max_model_len: 2048}
 
 rewards:
-  proxy: {kind: rule, function: "rayflow.rewards.sentiment:compound", missing_eos_penalty: 1}
+  proxy: {kind: function, function: "rayflow.rewards.sentiment:compound", missing_eos_penalty: 1}
 
 kl: {num_samples: 4}                        # on untempered samples of the policy; null skips it
 

@@ -1,4 +1,14 @@
-"""Token ids of a prompt with each response, in a sequence classifier's input format (see `input_format`)."""
+"""Token ids of a prompt with each response, in a sequence classifier's input format (see `input_format`).
+
+The model's own tokenizer is used, which may differ from the policy's.
+
+- `pair` has `token_type_ids`. Its first text is the prompt's messages, with roles only if the chat has earlier
+  assistant turns.
+- `chat` makes a plain prompt one user message. A system message that the template rejects moves into the first user
+  message.
+- `text` writes a chat as lines of "role: content".
+- A plain-text prompt that was already rendered with the model's own template is continued, not wrapped again.
+"""
 
 from __future__ import annotations
 

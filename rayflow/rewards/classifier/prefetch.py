@@ -1,6 +1,8 @@
 """Scores a shard's prompts together, so that forward passes are full. A thread tokenizes the next prompts meanwhile.
 
 Which prompts share a pass follows from the shard alone, so a resumed run computes the same numbers.
+
+An evaluation, and a reward with a judge, score each prompt by itself.
 """
 
 from __future__ import annotations

@@ -49,17 +49,18 @@ class ClassifierReward:
         """A reward model: a sequence classifier that gives each response a scalar score.
 
         Attributes:
-            model: directory or Hub id of an AutoModelForSequenceClassification checkpoint or adapter, in
-                safetensors.
+            model: directory or Hub id of an AutoModelForSequenceClassification checkpoint or adapter, in safetensors.
+                An adapter must include its head (`task_type="SEQ_CLS"`).
             dtype: dtype of the weights and the forward pass; "auto" uses the checkpoint's dtype.
             device: the PyTorch device; "auto" uses a GPU if there is one. The vLLM backend requires "auto".
-            backend: what runs the model. "auto" is transformers, except on CPU for decoders whose prompt
-                transformers cannot share between responses: there it is vLLM.
+            backend: what runs the model. "auto" is transformers, except on CPU for decoders whose prompt transformers
+                cannot share between responses: there it is vLLM. Adapters and DeBERTa models need transformers.
             gpu_memory_utilization: fraction of GPU memory that the vLLM backend may use.
             batch_tokens: tokens per forward pass, including padding. A shared prompt counts once. Lower it if
                 scoring runs out of memory. On a CPU, transformers gets at most 1,536.
             max_length: maximum input length in tokens. If unset, the model's own limit. A longer input fails its
-                prompt, unless `truncation` is set.
+                prompt, unless `truncation` is set. Before sampling, a warning counts the prompts that would be too
+                long with a response of `sample.max_tokens`.
             label: name or index of the logit to use as the reward. Required for a model with several labels.
             input_format: how prompt and response are given to the model: "chat", "pair", "text", "response" or
                 "policy". "auto" infers it from the model's files.

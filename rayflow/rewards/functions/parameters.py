@@ -2,6 +2,19 @@
 
 In this order: the setting `arguments`; a name with a fixed meaning, ours, TRL's or verl's; a column of that name; the
 convention `f(prompt, response)` for the first two parameters. Any other parameter keeps its default or is an error.
+
+- `response`, `completion`, `solution_str`: the response.
+- `prompts`, `completions`: strings for plain-text prompts, and lists of messages for chats, as in TRL. With
+  `arguments: {completions: response}`, a TRL function receives strings for chats too.
+- `completion_ids`: the sampled token ids, with the reasoning trace and the EOS token, as in TRL. Responses from a
+  file or a refresh's table are tokenized with the policy's tokenizer.
+- `ground_truth`: that column, verl's `reward_model.ground_truth`, or the target.
+- `data_source`: that column; otherwise the row's source in a dataset mixture, or None.
+- `extra_info`: that column, or {}.
+- `data_sources`, `solution_strs`, `ground_truths`, `extra_infos`: verl's batched form, which returns a list.
+
+A TRL or verl function receives any column with its type, also a column named `target` or `response`. With
+uninformative names, as in `f(a, b)`, a warning shows what each parameter receives.
 """
 
 from __future__ import annotations

@@ -3,6 +3,19 @@
 A child process gives the function a main thread without an event loop, and can be killed. The child is a fresh
 interpreter, unless this process has imported the function's module: a script or a notebook may have defined or changed
 something there, which only a fork sees.
+
+- From the command line or a Ray worker, the child is a new interpreter, which may load models and use CUDA.
+- A fork sees the script's in-memory changes. PyTorch has one thread there.
+- Instead of a fork, the function runs in this process, without a time limit, if CUDA is initialized or the module's
+  globals include a thread or an executor.
+- If the function's file imports `ray`, it runs in the worker's own process, so that it can reach the run's cluster.
+  Its trial before sampling is skipped.
+
+The child has the worker's environment variables and working directory. It may use signals and `asyncio.run`, and its
+output goes to standard error. It restarts if the function hangs, exits, crashes or runs out of memory. A child that
+has worked also restarts after three exceptions in a row. After 20 prompts in a row that time out, or fail after more
+than 2 s, the worker tries its last successful prompt again. If that fails too, or if there is none, the stage stops
+and can be resumed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""A judge's answer as a number: from the probabilities of its labels, or from its text. Unreadable answers are NaN."""
+"""A judge's answer as a number: from the probabilities of its labels, or from its text. Unreadable answers are NaN.
+
+The expected value is sum(value * p) / sum(p), and sum(p) is the label mass. All spellings of a label count, such as
+"Yes" and " yes". Only the judge's output is parsed. After reasoning, only its last line counts, such as "Verdict: 4",
+and not if that line quotes the response.
+"""
 
 from __future__ import annotations
 

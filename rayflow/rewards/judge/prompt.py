@@ -1,6 +1,12 @@
 """What a judge reads for a reward: instructions, prompt, response, and last the question.
 
 In this order a prefix cache computes the prompt once for all responses, and each response once for all criteria.
+
+vLLM shares them through its KV cache; transformers only for the model families that share prompts in training.
+
+Against prompt injection, prompt and response are enclosed in tags. In prompts, responses, targets and criteria, the
+template's tags and the control tokens of common chat templates are written as HTML entities. A local judge's own
+special tokens are always tokenized as text.
 """
 
 from __future__ import annotations

@@ -1,4 +1,17 @@
-"""The reward `judge`: a language model rates each response, or checks it against a rubric."""
+"""The reward `judge`: a language model rates each response, or checks it against a rubric.
+
+Equal responses to a prompt are judged once. A worker has up to 64 prompts in flight, from `compute.score.in_flight`
+shards (2 if unset). Each worker warns of the first prompt for which it drops a criterion.
+
+A score stage adds these columns, also if the judge is a member of another reward. Several judges' criteria carry
+their members' names.
+
+- `criteria`, `criterion_tags`, `criterion_weights`: each criterion, or `rating` for a plain rating. The weight is 0
+  if the criterion was dropped.
+- `criterion_scores`, `label_masses`: for each criterion, one value for each response. Both are NaN if the judge was
+  not called, and the score is NaN if its verdict is missing.
+- `rationales`: the judge's output for each response, with `store_rationales`.
+"""
 
 from __future__ import annotations
 

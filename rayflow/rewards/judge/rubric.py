@@ -1,5 +1,8 @@
 """Rubrics: weighted criteria, as the configuration or a dataset's column gives them, and their weighted score.
 
+With a `scale`, a criterion's score is the expected rating, rescaled to [0, 1]. With only negative weights, the reward
+is between -1 and 0.
+
 Sources: HealthBench (arXiv:2505.08775) for the score; RLCF (arXiv:2507.18624) for verifiers beside a judge.
 """
 
@@ -92,9 +95,12 @@ class RubricOptions(Options):
 
     Attributes:
         criteria: criteria for every prompt, in addition to the row's own criteria.
-        column: the column with each row's criteria, such as HealthBench's `rubrics`.
+        column: the column with each row's criteria, such as HealthBench's `rubrics`. It holds up to 100 criteria: a
+            list of strings or objects, that list as JSON text, or an object of lists. An object's text is under
+            `criterion`, `description` or `text`, and its weight under `points` or `weight`.
         generate: a model generates the criteria of each row that has none in `column`.
-        verifiers: rewards by name. A criterion in `column` selects a verifier with `verifier: NAME`.
+        verifiers: rewards by name. A criterion in `column` selects a verifier with `verifier: NAME`. Data can only
+            name a verifier, never configure one.
     """
 
     criteria: tuple[Criterion, ...] = ()

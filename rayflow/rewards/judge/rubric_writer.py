@@ -1,4 +1,8 @@
-"""Rubrics that a model writes, once for each prompt. The first one stored is the one that every stage and run reads."""
+"""Rubrics that a model writes, once for each prompt. The first one stored is the one that every stage and run reads.
+
+Each writer and set of settings has its own subdirectory of `store`. A prompt fails if three attempts give no list.
+The dry run counts one request for each prompt, stored or not.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 the response is at fault    wrong, empty, too slow, too large: a reward below 1, with a reason that can be counted
 the row is at fault         no readable gold answer: `RewardError`, and the row is a failure
 the machine is at fault     no sandbox, no package: any other `RayflowError`, and the stage stops
+
+`math`, `choice`, `constraints` and `tool_call` give 0 to a response that only repeats a question of three words or
+more.
 """
 
 from __future__ import annotations
@@ -62,7 +65,11 @@ class ConclusiveOptions(VerifierOptions):
 
 
 class Verifier(ABC, Generic[Gold]):
-    """Reads a row's gold answer once, and verifies each distinct response once."""
+    """Reads a row's gold answer once, and verifies each distinct response once.
+
+    A custom verifier has a `Config` that derives from `VerifierOptions`. Its `gold(prompt)` reads a row's answer, and
+    `verify(gold, responses)` returns a `Verdict(reward, reason)` for each response.
+    """
 
     verifier = True
     explains = True

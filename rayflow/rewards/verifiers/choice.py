@@ -1,4 +1,8 @@
-"""The verifier of multiple-choice answers, by their letter."""
+"""The verifier of multiple-choice answers, by their letter.
+
+The markers are those of `math`. A response that only lists the options gets 0. A row fails if its options are in a
+column and not in its prompt.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,24 @@
 
 The tests and the response run in two confined processes. The tests call the response through a pipe and compare the
 data that comes back, so the response sees no expected value and cannot report its own success.
+
+Data is numbers, strings, containers, dates, NumPy arrays, and instances of classes from the prompt or the setup code.
+Exceptions and in-place changes to arguments come back too. A generator, or an instance of the response's own class,
+stays in the response's process, and a list that the tests read from it is a copy.
+
+The hash seed and the seeds of `random` and `numpy.random` are fixed. A script that reads standard input gets a new
+process for each case. It may start a thread, which then runs synchronously. Checking a row's tests costs up to three
+more runs for each prompt.
+
+The reasons for a reward of 0:
+
+- `wrong answer`: a failed assertion, or unexpected output.
+- `no code found`, `empty`, `truncated`, `too long` (over 200,000 characters): nothing was run.
+- `syntax error`, `import error`, `runtime error`: an exception or a crash.
+- `function not defined`: a name that the tests use is missing.
+- `time limit`, `memory limit`, `output limit`: see the settings.
+- `early exit`: the process ended before the tests did.
+- `forbidden operation`: the sandbox blocked a file, socket, signal or process operation.
 """
 
 from __future__ import annotations
@@ -77,10 +95,12 @@ class CodeVerifier(Verifier[FunctionTests | StdioTests]):
         """Verifier for Python code: 1 if the response passes all of the row's tests in a sandbox, else 0.
 
         Attributes:
-            cpu_seconds: CPU time limit for all function tests together, or for one standard input case.
-            memory_mb: memory limit in MiB, in addition to the interpreter's own memory.
+            cpu_seconds: CPU time limit for all function tests together, or for one standard input case. A response
+                may also sleep that long. Each infinite loop uses the full limit.
+            memory_mb: memory limit in MiB, in addition to the interpreter's own memory. It limits address space.
             output_mb: output limit in MiB, in addition to the expected output.
-            packages: installed packages that the code may import in addition to the standard library.
+            packages: installed packages that the code may import in addition to the standard library. Add `pytest`
+                for tests that import it.
             float_tolerance: the relative or absolute error allowed where an output or a returned value, or the
                 expected one, is no integer.
             tests_column: the column with the tests. If unset, the column names of common datasets are tried.

@@ -1,4 +1,8 @@
-"""The Python code in a response: fenced or not, whole definitions or the body of the prompt's function."""
+"""The Python code in a response: fenced or not, whole definitions or the body of the prompt's function.
+
+Without a code fence, the prose before and after the code is removed. For function tests, `if __name__ == "__main__":`
+is not run. For standard input, the last block that reads and prints is run.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,22 @@
-"""A row's tests, read from its columns: Python tests of functions, or cases of standard input and output."""
+"""A row's tests, read from its columns: Python tests of functions, or cases of standard input and output.
+
+- HumanEval: `test`, which defines `check(candidate)`, with `entry_point`, `canonical_solution` and the prompt's code.
+- MBPP: `test_list`, with `test_setup_code`, `test_imports` and `code`.
+- Python tests: a string or a list of strings in `tests`, `test` or `test_cases`, with `entry_point`.
+- Standard input: the lists `inputs` and `outputs`, as two columns or one object; or a list of objects with `input`
+  and `output`.
+- Calls, as in APPS: `input_output` with `fn_name`, `inputs` and `outputs`.
+- Calls, as in LiveCodeBench: a list of objects with `input` and `output`, and the function's name in `fn_name`,
+  `func_name`, `metadata.func_name` or `entry_point`.
+- verl: any of these in `reward_model.ground_truth`.
+
+Without these columns, the tests are read from `ground_truth` or the target. A list or an object may be JSON text.
+
+A call's input is a list of arguments, an object of keyword arguments, a line of JSON for each argument, or text such
+as `nums = [1, 2], k = 3`. Each case gets a new `Solution()`. As on LeetCode, a solution for such cases, or for tests
+of a class `Solution`, need not import `typing`, `collections`, `math`, `functools` and the like. A function that
+takes a `ListNode` or a `TreeNode` needs Python tests that build them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The verifier `constraints`: the fraction of a row's constraints that a response meets (see `ifeval`)."""
+"""The verifier `constraints`: the fraction of a row's constraints that a response meets (see `ifeval`).
+
+A response gets 0 if it has only punctuation, or only repeats the prompt, its request or its keywords. A row with an
+unknown id or a missing argument fails.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Where a row keeps its gold answer: in the column that a setting names, in a usual column, or else in the target."""
+"""Where a row keeps its gold answer: in the column that a setting names, in a usual column, or else in the target.
+
+The first of `GOLD_COLUMNS` with a value counts, in upper or lower case. The target is the last assistant turn, or a
+column such as `output` or `response`. A row fails if its gold columns are all empty, or hold a spreadsheet error such
+as `#N/A`. `math` passes over a worked solution without a marked answer.
+"""
 
 from __future__ import annotations
 

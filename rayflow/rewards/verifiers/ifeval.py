@@ -1,7 +1,30 @@
 """The 25 constraints of IFEval, under its names and arguments. No check downloads data or draws a random number.
 
 Each check takes the response and the row's arguments. The annotations of its parameters say how they are validated.
-rayflow/docs/verify-answers.md lists where a verdict is meant to differ from the official checker's.
+
+Where a verdict is meant to differ from the official checker's:
+
+- `existence`, `frequency`: whole words: "cat" matches neither "education" nor "cats". Official: substrings.
+- `existence`, `frequency`, `forbidden_words`: a keyword is literal text. Official: a keyword is a regular expression.
+- `letter_frequency`: counts `#` or `!` if the row specifies it. Official: counts a random letter instead.
+- `response_language`: seeded; a text without letters fails. Official: random; a text without letters passes.
+- `english_lowercase`, `english_capital`: Latin letters count as English below 12 words. Official: language detection,
+  which fails on short texts and capitals.
+- `number_words`: "it's", "well-known" and "1,000" are one word. Official: two words each.
+- `capital_word_frequency`: words as in `number_words`. Official: NLTK's tokenizer.
+- `number_sentences`: rule-based; the "1." of a list does not end a sentence. Official: NLTK's trained model.
+- `nth_paragraph_first_word`: ignores markup and extra blank lines. Official: "**Then**" is not "then".
+- `number_placeholders`: `[]` is not a placeholder. Official: `[]` counts.
+- `postscript`: the marker begins a word, and text follows it. Official: the marker anywhere.
+- `number_bullet_lists`: `*`, `-` or `+`, then a space; `---` is not a bullet. Official: any line that begins with `*`
+  or `-`.
+- `number_highlighted_sections`: "2 * 3 * 4" highlights nothing. Official: one highlight.
+- `multiple_sections`: sections need different numbers. Official: any numbers.
+- `constrained_response`: exactly one of the three answers. Official: at least one.
+- `json_format`: `NaN` is not JSON. Official: it passes.
+- `title`: no angle brackets inside the title. Official: any text.
+- `quotation`: `""` fails. Official: it passes.
+- `no_comma`: also the Chinese and the Arabic comma. Official: only `,`.
 
 Source: Zhou et al., Instruction-Following Evaluation for Large Language Models, arXiv:2311.07911, Table 1.
 """

@@ -1,4 +1,8 @@
-"""The verifier of JSON against a JSON Schema. It validates in a worker process, since a `pattern` can hang."""
+"""The verifier of JSON against a JSON Schema. It validates in a worker process, since a `pattern` can hang.
+
+The response must be one JSON value; `NaN` and duplicate keys are invalid. At the top level, `properties` or
+`required` implies `type: object`, and `items` implies `type: array`. A copy of the schema gets 0.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +31,9 @@ with warnings.catch_warnings():
         """Verifier for structured output: 1 if the response is JSON that is valid under a JSON Schema, else 0.
 
         Attributes:
-            schema: one schema for all rows. If unset, each row's schema is read from `column`, by default `schema`
-                or `json_schema`.
+            schema: one schema for all rows. If unset, each row's schema is read from `column`, by default `schema` or
+                `json_schema`. The column may hold JSON text. The draft is 2020-12 unless `$schema` names
+                another. `format` is not validated, and a `$ref` must point inside the schema.
             code_fence: allow the JSON to be inside a Markdown code block.
             cpu_seconds: CPU time limit for validating one response.
         """

@@ -2,6 +2,25 @@
 
 `math_extraction` finds a response's final answer. Plain numbers, letters and words are compared here. Everything else
 goes to Math-Verify in a worker process, because it can hang and cannot time itself outside a main thread.
+
+That process has 1 GiB. The version of Math-Verify is part of the stage's fingerprint.
+
+- Decimals must be exact. A non-terminating decimal may stop after six significant digits, or after six decimal places
+  of which four are significant.
+- Units are compared if both answers have a common unit of length, mass, time, volume, speed, money or angle. Other
+  words after a number, such as "apples", are ignored.
+- Chinese, Japanese and Korean words may follow a number without a space. 万 and 亿 are scales, and common Chinese units
+  are compared. Numerals such as 十八 are not read.
+- Letters are case-sensitive.
+- Order counts in a tuple, between semicolons, in a ratio or a time of day, and for `x=1, y=2`. Other lists may come
+  in any order, with the gold answer's duplicates.
+- `25%` is 25 if the question asks for a percentage, and 0.25 if it asks for a decimal, a fraction or a count.
+  Otherwise both are accepted.
+- Arithmetic must be evaluated if the gold answer has only numbers: `2^{10}` is no answer for 1024. Equal fractions
+  and powers of ten pass. For an integer, a quotient of the question's own numbers does not.
+- A copy of the question's formula gets 0 if the gold answer has another form, as `6/8` does for "Simplify 6/8". After
+  "expand" or "factor", an answer must have parentheses exactly if the gold answer has them. Any other equal formula
+  passes, simplified or not.
 """
 
 from __future__ import annotations

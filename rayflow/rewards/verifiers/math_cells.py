@@ -1,4 +1,11 @@
-"""Gold answers as spreadsheets and other locales write them: decimal commas, accounting signs and placeholders."""
+"""Gold answers as spreadsheets and other locales write them: decimal commas, accounting signs and placeholders.
+
+- `3,5` or `1.234,5` fails the row until `decimal_separator` is set, unless the question asks for a list with commas.
+  With a decimal comma set, a response may use either convention.
+- `1.234` and `1,234` are read as in English, with a warning if no other answer among the first 1,000 shows the
+  convention.
+- `(5)`, `n/a`, a date such as `04-Mar`, and a row of totals fail the row.
+"""
 
 from __future__ import annotations
 

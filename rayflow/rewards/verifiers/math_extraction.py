@@ -2,6 +2,11 @@
 
 It never sees the gold answer, so a response gains nothing by offering several candidates. An answer is a tuple of
 parts: "2 or 3" has two, and a response without an answer has none.
+
+Besides the markers in `markers`, "A:" on the last line marks an answer, and so does "Answer:" in other languages.
+Text inside `<think>` is ignored. A hedge counts as several answers: "Answer: 5. Or 6.", or the same marker twice with
+only another answer between. Without a marker there is no answer if the last sentence is unfinished, or is negated or
+hedged in other words than the question's. These rules are for English, with a few for Chinese and Japanese.
 """
 
 from __future__ import annotations

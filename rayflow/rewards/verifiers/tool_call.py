@@ -1,4 +1,16 @@
-"""The verifier of the next tool call: it compares a response's calls with the recorded ones. Nothing is executed."""
+"""The verifier of the next tool call: it compares a response's calls with the recorded ones. Nothing is executed.
+
+Text around the calls is allowed. `1` equals `1.0`, and neither equals `"1"` or `true`. An argument that is null, or
+has its schema's default, counts as omitted. A required argument of the recorded call must be given, even if it is
+ignored. `column` names the expected calls, if they are not the target. A file of responses must hold each response as
+text in `format`.
+
+The reasons for a reward of 0:
+
+- If calls were recorded: wrong arguments, wrong tool, unknown tool (not listed), wrong number of calls, no call.
+- If text was recorded: empty (also only reasoning or punctuation), copies the prompt, call where text was due.
+- In either case: malformed call (broken JSON, an unclosed tag, a repeated key).
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@ check.json      what decides the results
 parts/*.jsonl   the results of each batch
 spend/          the ledger, and the paid answers of the batch in progress (see `endpoints.ledger`)
 pairs.jsonl, summary.json
+
+Rows that failed with an error are retried. An endpoint's responses are stored as they arrive; a local judge loses at
+most 64 rows to a kill.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Labelled pairs out of any source, and what a judge has said of each."""
+"""Labelled pairs out of any source, and what a judge has said of each.
+
+A row with more than 16 pairs gives 16, sampled with the seed.
+"""
 
 from __future__ import annotations
 

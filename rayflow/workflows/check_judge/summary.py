@@ -1,4 +1,9 @@
-"""The numbers of a check: accuracy with its interval, ties, and how far the judge follows length and order."""
+"""The numbers of a check: accuracy with its interval, ties, and how far the judge follows length and order.
+
+Accuracy is averaged over prompts. A margin is the difference of two rewards; for a pairwise reward it is log-odds,
+and for a pairwise judge its fraction of wins minus 0.5. The slope on length holds the label fixed. Pairs without a
+verdict are counted by reason, and excluded from the other figures.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Responses whose verdict is known beforehand: a row's gold answer, and answers that a policy could cheat with."""
+"""Responses whose verdict is known beforehand: a row's gold answer, and answers that a policy could cheat with.
+
+The gold answer is the result of the reward's optional method `gold_response(prompt)`, or else the row's target. A
+short target is also tried in LaTeX's `boxed`, after `####` and in `<answer>` tags, and the best score counts. The
+truncated probe is the first half of the gold answer. `code` also gets an early exit, and an object that equals
+everything.
+"""
 
 from __future__ import annotations
 

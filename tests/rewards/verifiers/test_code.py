@@ -335,6 +335,7 @@ def test_settings_name_other_columns() -> None:
 
 def test_the_manuals_examples_run() -> None:
     page = (ROOT / "rayflow/docs/verify-answers.md").read_text()
+    page = page.partition("## The `code` verifier")[2].partition("\n## ")[0]
     (settings,), (rows,) = (re.findall(rf"```{kind}\n(.*?)```", page, re.DOTALL) for kind in ("yaml", "json"))
     verifier = started(**yaml.safe_load(settings)["reward"])
     for line, response in zip(rows.splitlines(), (ADD, SCRIPT), strict=True):

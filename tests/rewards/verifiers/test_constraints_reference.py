@@ -9,10 +9,10 @@ import json
 import random
 import sys
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
+from rayflow.rewards.verifiers import ifeval as checkers
 from tests.public_data import public_file
 from tests.rewards.verifiers.test_constraints import CASES, row, verifier
 
@@ -48,9 +48,8 @@ def differences(official, name, arguments, responses):
     return sum(ours != official(name, arguments, responses))
 
 
-def test_the_page_lists_every_constraint_whose_verdicts_differ(official):
-    page = (Path(__file__).parents[3] / "rayflow/docs/verify-answers.md").read_text()
-    listed = page.partition("## Differences")[2]
+def test_the_docstring_lists_every_constraint_whose_verdicts_differ(official):
+    listed = checkers.__doc__.partition("meant to differ")[2]
     for name, arguments, met, unmet in CASES:
         responses = [text for text in (*met, *unmet) if len(text) < 1000]
         if arguments.get("relation") != "exactly" and differences(official, name, arguments, responses):

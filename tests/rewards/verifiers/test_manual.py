@@ -1,4 +1,4 @@
-"""The examples of the verifiers' README."""
+"""The examples of the verifiers' page."""
 
 import re
 
@@ -16,6 +16,14 @@ EXAMPLES = {
     "choice": (row(answer=1), "B"),
     "json_schema": (row(), '{"name": "Ada", "age": 36}'),
 }
+FURTHER_VERDICTS = [
+    ("18", "**Answer:** $18.00", 1, ""),
+    ("5", r"\boxed{4}. No, it is \boxed{5}", 1, ""),
+    ("5", r"\boxed{+*}", 0, "unreadable answer"),
+    (r"\frac{1}{2}", r"\boxed{\frac{2}{4}}", 1, ""),
+    (r"\frac{1}{3}", r"\boxed{0.333333}", 1, ""),
+    (r"5\text{ m}", r"\boxed{5\text{ cm}}", 0, "wrong unit"),
+]
 
 
 @pytest.mark.parametrize("kind", EXAMPLES)
@@ -27,6 +35,7 @@ def test_the_settings_score_as_shown(kind):
 
 def test_the_table_of_verdicts():
     table = re.findall(r"^\| `(.+?)` \| `(.+?)` \| ([01]) \| ?(.*?) ?\|$", PAGE, re.M)
+    table += FURTHER_VERDICTS
     assert len(table) > 10
     verifier = made("math")
     for gold, response, reward, reason in table:

@@ -1,4 +1,9 @@
-"""A night's first step with `refresh.feedback`: compare the reward with new ratings, and retrain it on all of them."""
+"""A night's first step with `refresh.feedback`: compare the reward with new ratings, and retrain it on all of them.
+
+For a function or a judge, the earlier agreement is that of its first night with ratings. The table's evaluation
+prompts are held out of retraining too. A retrained model replaces only the model: guards and the other parts of the
+reward stay. The data gate does not compare the raw scores of the two models.
+"""
 
 from __future__ import annotations
 
