@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -11,13 +12,14 @@ from typing import Any
 
 import pytest
 
-from rayflow.config import RunConfig, load_config
+from rayflow.config import RunConfig, load_config, schema_of
 from rayflow.pipeline.plan import Plan
 from rayflow.plans.run import build_run_plan
 from rayflow.plans.stored import open_plan
 from rayflow.storage.files import read_json
 from rayflow.workflows import job
 from tests.pipeline.helpers import tables
+from tests.readme import GUIDES
 
 ROOT = Path(__file__).parents[2]
 METHODS = sorted((ROOT / "jobs" / "configs" / "methods").glob("*.yaml"))
@@ -94,6 +96,7 @@ EXPECTED = {
     "rs-dpo": Method(N, wide, "sigmoid_norm", reference=True),
     "rso": Method(K, K // 2, "hinge_norm", reference=True),
     "rso-gumbel": Method(K, ALL_PAIRS, "sigmoid_norm", reference=True),
+    "rso-sft-dpo": Method(K, K // 2, "sft_dpo", reference=True),
     "sft": Method(1, 0, "cross_entropy", reference=False, given=True),
     "simpo": Method(K, K // 2, "simpo", reference=False),
     "slic": Method(2, 1, "hinge", reference=False, given=True),
@@ -174,6 +177,29 @@ def check(plan: Plan, method: Method) -> int:
 
 def test_every_method_has_its_row() -> None:
     assert set(EXPECTED) == {path.stem for path in METHODS}
+
+
+@pytest.mark.parametrize(
+    ("former", "current", "own"),
+    [
+        ("methods/recommended", "methods/rso-sft-dpo", ["name=recommended"]),
+        ("quickstart", "sentiment", ["name=quickstart"]),
+        (
+            "evaluate/quickstart",
+            "evaluate/sentiment",
+            ["name=quickstart-judged", "policy.run=runs/quickstart"],
+        ),
+    ],
+)
+def test_a_files_former_name_gives_the_same_job_in_its_former_directory(former, current, own):
+    former, current = (ROOT / "jobs" / "configs" / f"{name}.yaml" for name in (former, current))
+    assert load_config(former, [], schema_of(former)) == load_config(current, own, schema_of(current))
+
+
+def test_the_manual_lists_every_method() -> None:
+    page = GUIDES[ROOT / "rayflow/docs/choose-a-method.md"]
+    table = page.partition("| family | files |")[2].partition("\n\n")[0]
+    assert set(re.findall("`(.+?)`", table)) == set(EXPECTED) - {"recommended"}
 
 
 # Responses per prompt that the paper's own recipe decodes (RSO, arXiv:2309.06657, Table 7, and RS-DPO, section 4).

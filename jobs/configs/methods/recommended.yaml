@@ -1,7 +1,4 @@
-# For one round on few prompts (rayflow/docs/choose-a-method.md): rejection sampling at any reward scale, SFT on the better response of
-# each pair, and a small DPO term.
-extends: ../sentiment.yaml
+# rso-sft-dpo.yaml under its earlier name, for commands and configurations that name this file.
+# It is not the recommended method. That is the recipe, which `rayflow init` writes (rayflow/docs/choose-a-method.md).
+extends: rso-sft-dpo.yaml
 name: recommended
-select: {kind: rejection, beta: auto, num_accepted: 4}
-pair: {kind: first_round, ties: random}
-train: {loss: {kind: sft_dpo}, num_epochs: 2}
