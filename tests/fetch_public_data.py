@@ -1,4 +1,18 @@
-"""Downloads what rayflow/docs/contribute.md lists: python3 tests/fetch_public_data.py DIRECTORY"""
+"""Downloads the tests' public datasets and KubeRay's schemas: python3 tests/fetch_public_data.py DIRECTORY
+
+Each dataset becomes NAME.jsonl.gz, with the published rows as JSON lines. The tests look in RAYFLOW_TEST_DATA and in
+its subdirectory `benchmarks`.
+
+NAME                                  source                                      licence
+gsm8k-test, gsm8k-labelled-solutions  openai/grade-school-math                    MIT
+math500                               HuggingFaceH4/MATH-500, on the Hub          MIT
+math-scored-samples                   QwenLM/Qwen2.5-Math                         MIT
+ifeval, mbpp                          google-research/google-research             CC BY 4.0
+humaneval                             openai/human-eval                           MIT
+llmbar                                princeton-nlp/LLMBar                        MIT
+mt-bench-questions                    lm-sys/FastChat                             Apache-2.0
+hh-harmless-test                      anthropics/hh-rlhf                          MIT
+"""
 
 import gzip
 import json

@@ -1,4 +1,4 @@
-"""Public datasets that some tests compare with. They are not here: rayflow/docs/contribute.md has their sources."""
+"""Public datasets that some tests compare with. They are not here: fetch_public_data.py has their sources."""
 
 import os
 from pathlib import Path

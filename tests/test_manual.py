@@ -26,9 +26,9 @@ PAGES = (
     "rayflow/docs/train-on-gpus.md",
     "rayflow/docs/choose-a-method.md",
     "rayflow/docs/come-from-trl.md",
-    "rayflow/docs/choose-a-method.md",
-    "rayflow/docs/choose-a-method.md",
     "rayflow/docs/train.md",
+    "rayflow/docs/train-in-rounds.md",
+    "rayflow/docs/read-the-verdict.md",
     "rayflow/docs/troubleshoot.md",
 )
 EXAMPLES = [

@@ -1,4 +1,8 @@
-"""The best constant answer, such as the commonest label. It beats a model that rambles, and has learned nothing."""
+"""The best constant answer, such as the commonest label. It beats a model that rambles, and has learned nothing.
+
+It is the best of the five commonest gold answers. If the user's own function rates labels, the driver calls it for
+these answers. Under a function by which the gold answers do not beat the constant, the comparison is by accuracy.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,20 @@
 
 Each test must pass right answers of any kind, such as SQL, code, a worked solution or a quote. The tests for prose
 alone are in `collapse.py`.
+
+truncation   reaches `max_tokens`, or never leaves its reasoning trace
+loops        repeats over 30% of its word 3-grams, or over 60% under a verifier other than `chrf`; repeats characters,
+             words or lines back to back, for a fifth of its length or 100 bytes; or doubles a word that the prompt
+             does not double
+echo         has all words of the prompt in their order, in any case, and adds few; or is the prompt without its
+             template, which is checked only with gold answers
+
+
+"Few" is 12 words, or half the length of a long prompt. For a prompt of under ten words, it is the prompt's length
+plus two. A response may complete a bare sum or unfinished code.
+
+If most gold answers are small edits of their input, as in grammar correction, an unchanged input counts only from 90%
+of the responses. Without gold answers, it passes if the model makes more small edits than it leaves inputs unchanged.
 """
 
 from __future__ import annotations

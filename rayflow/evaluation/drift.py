@@ -1,4 +1,8 @@
-"""How far training has changed a model on ordinary prompts, which have nothing to do with its task."""
+"""How far training has changed a model on ordinary prompts, which have nothing to do with its task.
+
+Both models answer at temperature 1, without the run's system message. The KL uses the 256 most likely tokens at each
+position and one entry for all others, so it is a close lower bound. `stay_close` trains on 48 other bundled prompts.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The limits that a trained model breaks, whatever its reward: drift, guards, degeneration and collapse."""
+"""The limits that a trained model breaks, whatever its reward: drift, guards, degeneration and collapse.
+
+Prompts that a verifier scores are checked only for guards, truncation, loops and echoes. Under tests or a schema, one
+answer to 95% of the prompts breaks `max_fault_rise` too. For other prompts, that limit also covers responses that
+repeat three words of the instruction.
+"""
 
 from __future__ import annotations
 

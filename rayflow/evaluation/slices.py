@@ -1,4 +1,8 @@
-"""A clear loss on one label or one task, which a gain on the others would hide."""
+"""A clear loss on one label or one task, which a gain on the others would hide.
+
+A label is lost if its recall falls significantly, and its F1 by more than a twentieth. A task is a dataset of a mix,
+or a task of `by_task`.
+"""
 
 from __future__ import annotations
 

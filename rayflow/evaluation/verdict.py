@@ -1,4 +1,8 @@
-"""The rules by which a model is better than its baseline. `pipeline.verdict` applies them, and stores the result."""
+"""The rules by which a model is better than its baseline. `pipeline.verdict` applies them, and stores the result.
+
+A gain in the mean reward alone must pass a sign-flip test at 1%. Against a significantly lower win rate, it counts
+only under the user's own reward code. The score of the unchanged input is reported, and does not decide.
+"""
 
 from __future__ import annotations
 

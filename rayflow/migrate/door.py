@@ -1,4 +1,12 @@
-"""Every reader of a stored directory calls `migrate` first, and then finds today's form."""
+"""Every reader of a stored directory calls `migrate` first, and then finds today's form.
+
+A step is a function at the end of the `steps` of `RUN`, `ROUNDS` or `TABLE`, which raises that directory's format. It
+reads and writes plain JSON and YAML through a `Directory`, which takes care of kills, other processes, buckets and
+read-only storage. Look for a file that a step creates with `overlay.is_file`, because it may exist only in memory.
+
+A correcting step calls `correct_config`, and then `restamp` and `correct_study_results` for a run, or `map_recipes`
+for a table. Finished stages and rows then stay valid.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ Row in: the accepted indices, the rewards and the responses' lengths. Row out: a
 
 The chosen responses are drawn at random before any length is looked at. Picking the closest pairs overall would favour
 short right answers wherever wrong ones are short.
+
+A truncated response counts as 10% further away in length.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The hours and GPU hours of a job of rounds: what is spent, whether another round fits, and the time left."""
+"""The hours and GPU hours of a job of rounds: what is spent, whether another round fits, and the time left.
+
+GPU hours are those of the stages' pools and of engines that wait for a training, or of the GPU that the one process
+holds. Nodes that an autoscaler holds idle do not count.
+"""
 
 from __future__ import annotations
 

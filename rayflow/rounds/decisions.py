@@ -1,6 +1,23 @@
 """The decisions of a job of rounds: which model is the best, where the next round starts, and when to stop.
 
 They are functions of the history, so a killed job makes the same ones again.
+
+A gain is a validation reward above the highest so far, by more than 2% of the job's gain until then. A job without
+one still continues while the validation reward or the candidates' mean reward has an upward trend. Up to three
+harmful rounds since the last gain use up no patience, because each halves the rate.
+
+Under an adaptive rate, the last round sets the next `target_kl`:
+
+    significantly better than the best model      x 4, up to four times the configured target
+    the best, and significantly above the start   the same
+    neither                                       x 0.5 if above the configured target; if below, their geometric mean
+    harmful                                       x 0.25, which halves the rate
+    beyond the drift limit                        x 0.5 or less; for the best round, at least x its scale squared
+
+
+Without a significant gain over the best model, the target does not rise above a quarter of any target that was too
+large. A named rate follows `tuning.next_tuning`, and never rises to a rate that has done harm. With `stay_close`, it
+doubles only before the first gain.
 """
 
 from __future__ import annotations

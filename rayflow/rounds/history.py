@@ -6,6 +6,10 @@ runs/<name>/
   datasets/                  its copy of the prompts
   report.html, summary.json  the whole job
   round-1/, round-2/, ...    each a run of its own
+
+`summary.json` also has all keys of the evaluated round's summary. If no round beat the starting model on the
+validation prompts, the round that came closest gets the verdict, and `export`, `diagnose` and `select` read its data.
+With `evaluate.baseline_model`, that model stands for the start.
 """
 
 from __future__ import annotations

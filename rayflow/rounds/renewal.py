@@ -3,6 +3,10 @@
 A later round is made anew where an earlier one is no longer what it was made from. What is stored tells that,
 not what this call has done: a call that was killed between two rounds leaves nothing that the next one could
 take for up to date.
+
+`--force-stage`, `on_code_change: recompute` and `verify --repair` recompute a round and all that follow it. Under
+`num: auto`, the later rounds move to `.replaced/`, a round whose starting model was deleted is recomputed from an
+earlier round, and `--retry-failed` applies only to the unfinished round and the verdict.
 """
 
 from __future__ import annotations

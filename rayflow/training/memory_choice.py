@@ -1,6 +1,17 @@
 """Choosing the memory settings when training starts, and reducing them after a GPU ran out of memory.
 
 They change no result, so they are outside the fingerprint. Only those that the user left unset are ever changed.
+
+On GPUs the candidates are ZeRO-1 and ZeRO-2, and then ZeRO-1, ZeRO-2 and ZeRO-3 with gradient checkpointing. A single
+GPU uses ZeRO-1. The first candidate wins that fits the longest sequence, and passes of 4,096 tokens, into 92% of the
+free memory. Gradient checkpointing also wins if small passes would repeat long prompts at a greater cost. Passes are
+then as large as fit, up to 16,384 tokens or the longest pair, because under ZeRO-3 every pass gathers all weights.
+With `train.choose.every_steps`, memory is left for a copy of the policy and for the reward model.
+
+After an out-of-memory error, the pass is halved down to 4,096 tokens. Then gradient checkpointing is turned on, the
+pass is halved down to the longest prompt with one response, and the ZeRO stage is raised. DeepSpeed cannot convert a
+checkpoint to or from ZeRO-3, so the choice stays on its checkpoint's side of that boundary, also after a lost node.
+`memory-limit.json` keeps the reduced settings for later commands.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Metrics of an optimizer step, averaged over the global batch, under the names that TRL uses; and their log."""
+"""Metrics of an optimizer step, averaged over the global batch, under the names that TRL uses; and their log.
+
+Values are computed before the step's update. `rewards/*` and `logps/*` are logged only if the batch has pairs, and a
+reward classifier has no `logps/*`. The implicit reward is gamma (log pi - log pi_ref). Per-token losses divide it by
+the length, reference-free losses omit log pi_ref, and for a reward model it is the score. A tie counts as wrong, so
+`rewards/accuracies` may start at 0.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,13 @@
 """The order of a search over learning rates and weight averages, and its winner. Imports no torch.
 
 The next candidate is a function of the measured ones, so a killed search resumes from their list.
+
+`auto` begins at `first_rate`. It doubles the highest rate or halves the lowest while the best model is at that edge,
+and also tries half the guess unless a higher rate is clearly better. With only two trainings, the second rate is
+twice the guess, or half of it if the guess did harm. The search ends early if no rate can help (`why_hopeless`).
+
+Averages are tried for a model that breaks a limit, and at last for the winner. A rate at which training diverges only
+loses. If all responses get the same reward, a trained model is kept. Validation decodes as the evaluation does.
 """
 
 from __future__ import annotations

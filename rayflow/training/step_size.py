@@ -2,6 +2,11 @@
 
 No guessed rate suits both a weak and a tuned model, or 135M and 8B parameters. So the trainer measures how far its
 first steps have moved the policy, and scales the rest of its schedule.
+
+The KL is summed over a response. It is measured on 8 to 32 of the prompts that train last, after each of the first
+four steps and about 16 times later, with one forward pass each time. The first step takes a quarter of the search's
+guess, and the rate stays below 32 times that guess. A training run of four or five steps can end far short of its
+target, if its first step has moved the policy more than the later steps do.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Which kernel attends: the fast one of the device, once it has equalled the masked one on a small probe."""
+"""Which kernel attends: the fast one of the device, once it has equalled the masked one on a small probe.
+
+If the fast kernel differs or fails, a warning is logged and masked SDPA is used.
+"""
 
 from __future__ import annotations
 

@@ -122,7 +122,7 @@ def loss_advice(config: RunConfig) -> list[str]:
     if may_name_loss or config.source != "sampled" or config.reward is None:
         return []
     return [
-        "train.loss is not set, so this run uses DPO alone. The recommended recipe has train.loss: margin_dpo_nll, "
+        "train.loss is not set, so this run uses DPO alone. The recipe has train.loss: margin_dpo_nll, "
         "in rounds (see rayflow/docs/choose-a-method.md)."
     ]
 
