@@ -1,6 +1,9 @@
 """KL(start || policy) at each token, from the starting model's stored distributions: it need not be in memory.
 
 A distribution is stored as its most likely tokens and one entry for all others. The result is therefore a lower bound.
+
+`stay_close` uses this KL, and not replay of the starting model's responses: in one trial, replay lowered the drift less
+and cost more accuracy.
 """
 
 from __future__ import annotations
