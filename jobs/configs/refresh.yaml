@@ -1,6 +1,6 @@
 # A preference table that is updated every night: rayflow refresh jobs/configs/refresh.yaml --date 2026-11-20
 # Only prompts that are new, or whose policy, reward or sampling settings have changed, are computed.
-# A version that fails the quality gate is stored but not promoted, and the command exits with code 3.
+# A version that fails the data gate is stored but not released, and the command exits with code 3.
 extends: sentiment.yaml
 name: preferences
 prompts:
@@ -18,7 +18,7 @@ refresh:
   missing: drop
   dedup:
     near: {threshold: 0.8, size: 3}         # near-duplicates, by word 3-grams; null keeps them
-  # The quality gate, compared with the last promoted version. null disables a check.
+  # The data gate, which compares with the last released version. null disables a check.
   gate:
     max_reward_shift: 0.5                   # standard deviations
     max_reward_distance: 0.2                # Kolmogorov-Smirnov

@@ -107,7 +107,7 @@ def submit(
 
     If the same job is already running there, it is not started again.
 
-    With --wait or --follow, the exit code is the job's: 0 done; 3 held back by the quality gate; 4 budget exhausted;
+    With --wait or --follow, the exit code is the job's: 0 done; 3 held back by a gate; 4 budget exhausted;
     75 busy; 143 cancelled.
     """
     from rayflow.cluster.submit import SubmitOptions

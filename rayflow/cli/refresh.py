@@ -45,9 +45,9 @@ def refresh(
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Update the preference table for one date. With refresh.promote, also train, evaluate and deploy a model.
+    """Update the nightly table for one date. With refresh.promote, also train, evaluate and deploy a model.
 
-    Exit codes: 0 the date is done (now or earlier); 3 the quality gate held back the table version or the model; 4
+    Exit codes: 0 the date is done (now or earlier); 3 a gate held back the table version or the model; 4
     the budget is exhausted; 75 another refresh is running.
     """
     from rayflow.config import load_config
@@ -92,7 +92,7 @@ def table(
         ),
     ] = "trl",
     promote: Annotated[
-        bool, Flag("--promote", help="Promote a version that the quality gate held back.")
+        bool, Flag("--promote", help="Release a table version that the data gate held back.")
     ] = False,
     rollback: Annotated[
         bool, Flag("--rollback", help="Roll the table back to the previous version, or to --version.")

@@ -20,11 +20,15 @@ _OF_CANDIDATES = ("max_reward_shift", "max_reward_distance", "max_length_drift",
 
 
 class GateOptions(Options):
-    """The quality gate, which a new table version must pass to be promoted. Set a limit to null to disable its
-    check.
+    """The data gate, which a new version of the nightly table must pass to be released. null disables a check.
 
-    Drift is measured against the last promoted version. A check on a sample of prompts fails only if the limit is
-    exceeded by more than the sampling error (95% confidence).
+    Shifts are measured against the last released version, for the entire table and for its new rows alone. A check
+    on a sample of prompts fails only if the limit is exceeded by more than the sampling error (95% confidence). For
+    right answers and pairs, only the counts and the limits that you set are checked.
+
+    With `continual`, shifts of reward and length are only a warning if the sampling settings are unchanged and
+    `max_rescore_drift` passes. For an endpoint or a log, that also takes `promote`. A limit that you have changed
+    from its default is never waived in this way.
 
     Attributes:
         max_reward_shift: the maximum shift of the mean reward, in standard deviations of the last version's rewards.
@@ -33,16 +37,20 @@ class GateOptions(Options):
         min_acceptance_rate: the minimum of the selection's mean acceptance rate.
         max_acceptance_rate: the maximum of the selection's mean acceptance rate.
         max_failure_rate: the maximum fraction of the table's prompts that could not be computed.
-        min_distinct: the minimum mean fraction of distinct texts among a prompt's candidates.
-        min_paired: the minimum fraction of prompts with at least one pair. It is not checked with `pair: none`.
+        min_distinct: the minimum mean fraction of distinct texts among a prompt's candidates. The default does not
+            apply to a verifier, to responses of six tokens or fewer, or under `continual` to a promoted model.
+        min_paired: the minimum fraction of prompts with a pair that is no tie. Prompts with only ties among their
+            better responses do not count, nor do those whose candidates a verifier finds all right or all wrong. A
+            table without any pair fails, except with `pair: none`. Under `continual`, the default does not apply to a
+            promoted model.
         max_lost: the maximum fraction of the last version's prompts that are missing from the new version.
         min_rows: the minimum number of prompts in the table.
-        max_rescore_drift: the maximum mean absolute change of the promoted responses' rewards when they are scored
-            again, in standard deviations. It distinguishes a better model from a broken reward: a large rise in
-            reward passes only if this check passes and the model or the sampling has changed. If null, every large
-            rise is held back.
-        max_reversed: after an edit of the reward's code, the maximum fraction of the promoted responses' preferences
-            that it reverses.
+        max_rescore_drift: the maximum mean absolute change of the rewards, in standard deviations, when the responses
+            to up to 32 released prompts are scored again. It distinguishes a better model from a broken reward: a large
+            rise in reward passes only if this check passes and the model or the sampling has changed. If null, every
+            large rise is held back. Raise it for a judge with noisy scores.
+        max_reversed: after an edit of the reward's code, the maximum fraction of those responses' preferences that it
+            reverses.
     """
 
     max_reward_shift: float | None = Field(default=0.5, gt=0)
@@ -70,15 +78,17 @@ class GateOptions(Options):
 
 
 class RetentionOptions(Options):
-    """What is kept. The promoted version and the latest version are always kept.
+    """What is kept. The released version and the latest version always stay, as do plans, reports and the history.
 
     Attributes:
-        versions: the number of latest promoted versions that stay readable.
-        days: promoted versions stay readable for at least this many days.
+        versions: the number of latest released versions that stay readable.
+        days: released versions stay readable for at least this many days.
         runs: the number of finished refreshes whose intermediate files, such as responses and scores, are kept.
         grace_hours: data files younger than this are never deleted.
         models: the number of latest promoted models to keep, or of trained models without `promote`. If unset, 5 with
-            `promote` and all models without it.
+            `promote` and all models without it. These models always stay: the newest, the model in service and the one
+            that it replaced, the last one deployed, those that the configuration names, a kept adapter's base, and the
+            held-back models that `continual.accumulate` may continue.
     """
 
     versions: int = Field(default=14, gt=0)
@@ -92,7 +102,10 @@ _Bar = Annotated[float, Field(ge=0, lt=1)] | Literal["auto"] | None
 
 
 class PromoteOptions(Options):
-    """When a newly trained model replaces the model in service, and how it is deployed.
+    """The model gate: when a newly trained model replaces the model in service, and how it is deployed.
+
+    A number replaces the verdict's own rule, and null disables a `max_` check. Each version is trained on once,
+    unless its model was held back and the training settings, the limits or the model in service have changed.
 
     Attributes:
         min_win_rate: the lower confidence bound of the win rate against the model in service must exceed this. Below
@@ -104,16 +117,17 @@ class PromoteOptions(Options):
         max_length_change: the maximum relative change of the held-out responses' mean length.
         check_collapse: hold back a model that breaks one of the run's limits on length, faults and phrases. With
             `min_win_rate` below 0.5, false also lifts the limit on drift.
-        start_from: training continues from the model in "service", or starts from the "base" `model` in every
-            refresh.
-        resample: the fraction of the table's rows that a refresh samples again, oldest first, among the rows of
-            earlier models. With 0, a newly promoted model generates responses only for new prompts.
+        start_from: training continues the model in "service", which is also the reference unless `reference.model` is
+            set. "base" starts from `model` in every refresh, and trains on the entire table.
+        resample: the fraction of the table's rows that a refresh samples again, oldest first, among the rows of earlier
+            models. With 0, a newly promoted model generates responses only for new prompts. 1 is fully on-policy.
         deploy: a /bin/sh command line, or a list of a program and its arguments. It runs after every change of the
             model in service.
         deploy_timeout_seconds: the deploy command is terminated and fails after this time.
         stalled_after: the service counts as stalled when this many models in a row were held back.
         max_held_out: with `{date}` in the held-out data, the number of earlier days' held-out rows on which a model is
-            evaluated, in addition to those of its own day.
+            evaluated, in addition to those of its own day. Half are the newest, and half are a sample of all others. A
+            prompt that the table already has is never held out.
     """
 
     min_win_rate: float = Field(default=0.5, ge=0, lt=1)
@@ -164,19 +178,26 @@ class PromoteOptions(Options):
 class ContinualOptions(Options):
     """Training night after night, at a steady cost and within the limit on drift.
 
-    Without `promote`, only `days` affects the training.
+    Without `promote`, only `days` affects the training. With `start_from: base`, or while a new base model awaits
+    its first promotion, only `days` bounds the cost.
 
     Attributes:
         rows: "new" trains on the rows that the starting model has not learned, and a replay of older rows. "all" trains
             on the entire table.
         days: train only on rows that were computed in the last so many days.
-        replay: older rows for each new row. Rows of held-back nights take the place of up to three quarters of them.
+        replay: older rows for each new row. They are sampled with a weight of 1 divided by their age in versions. Rows
+            of the `backlog` count as older rows, but at least a quarter of the replay always stays.
         accumulate: a held-back model that did no harm is the next night's starting model, so that small gains add up.
-        backlog: the number of held-back nights whose rows a training takes again. Earlier ones wait for a promotion.
-        stay_close: the lowest weight of `train.stay_close`, where that is 0. The weight rises when drift nears its
-            limit. 0 disables the term.
+            The win rate does not decide which model is continued, so the models are not fitted to the gate's prompts.
+        backlog: the number of nights whose rows train again because their models were not continued, or were rolled
+            back. Earlier ones wait for a promotion. A stalled night that searches takes the rows of `stalled_after`
+            nights.
+        stay_close: the lowest weight of `train.stay_close`, where that is 0. The weight rises to at most eight times
+            that when drift nears its limit. 0 disables the term. Model 0 writes new responses for the term every night,
+            so that the model cannot memorize them.
         search: when `learning_rate: auto` tries several rates. "auto": in the first training, after a change of the
-            training settings, and when the service has stalled.
+            training settings, and when the service has stalled. With too few rows to validate on, the night takes the
+            first guess. Rows that a search sets aside train only through later replay.
     """
 
     rows: Literal["new", "all"] = "new"
@@ -204,18 +225,27 @@ class FeedbackOptions(Options):
 
 
 class RefreshOptions(Options):
-    """How the preference table is maintained.
+    """How the nightly table is maintained.
+
+    A refresh computes new prompts, and rows whose target, sampling, reward or selection has changed. Only a change
+    of the model's content or of the sampling generates new responses. A row is also recomputed when a dataset column
+    that the reward reads has changed; a function with `**kwargs` reads all columns. The questions of
+    `evaluate.benchmarks` are dropped from the table, and with `promote` so are the prompts of `prompts.evaluation`.
 
     Attributes:
         missing: what happens to rows whose prompt is no longer in the dataset. "drop" makes the table mirror the
-            dataset. "keep" suits a dataset of new prompts only, where `{date}` in `prompts.train.path` names each
-            date's file.
+            dataset, which must not be empty. "keep" suits a dataset of new prompts only, where `{date}` in
+            `prompts.train.path` names each date's file.
+        dedup: deduplication of prompts, which does not apply to right answers and pairs. A new prompt never replaces
+            the stored prompt that it resembles.
         lease_seconds: the history lists a refresh on another node as killed after this long without a heartbeat.
-        train: train a policy on each newly promoted version, with the run's loss and evaluation.
+        train: train `model` on each newly released version, in `trained/version-N/`, without deploying it. A model
+            whose verdict is `worse` gets a warning and the event `held_back`, and the exit code is still 0.
         promote: put the trained policy in service if it is better, and sample from it from then on. It implies
             `train`.
-        catch_up_days: with `missing: keep` and `{date}`, how many days back a refresh reads the files of skipped
-            dates.
+        catch_up_days: with `missing: keep` and `{date}`, how many days back a refresh reads the files of skipped dates,
+            though not before the table's first refresh. It warns of days without data, of corrupt files, and of older
+            gaps.
         continual: the rows and the settings of each night's training. null trains on the entire table, with the `train`
             block as it is written.
         initial_data: the path of the data that `model` was trained on. It is read like a daily file. Its rows are
@@ -247,7 +277,7 @@ class RefreshOptions(Options):
 
 
 class RefreshConfig(RunConfig):
-    """A scheduled run whose pairs go into a versioned table. It usually `extends` a run's configuration.
+    """A scheduled run whose rows go into a versioned nightly table. It usually `extends` a run's configuration.
 
     Attributes:
         model: the first model in service: a Hub id, a model's directory, or the directory of a finished run.

@@ -85,7 +85,8 @@ class CommandOptions(ChannelOptions):
     """A command that gets the event as JSON on standard input, and its main fields in environment variables.
 
     Attributes:
-        args: a program and its arguments, or one line for /bin/sh. No event data is substituted into them.
+        args: a program and its arguments, or one line for /bin/sh. No event data is substituted into them. The command
+            runs in the job's working directory.
     """
 
     model_config = ConfigDict(coerce_numbers_to_str=True)
@@ -147,9 +148,13 @@ class NotifyOptions(Options):
         max_runtime_minutes: a job that runs longer sends the event `overdue`, and keeps running.
         max_age_hours: `rayflow notify check` reports `overdue` if the last successful refresh is older than this.
             If unset, 26 for a table.
-        pushgateway: a Prometheus Pushgateway that receives the metrics of a refresh.
-        timeout_seconds: time limit for delivering one event, including retries.
-        max_retries: maximum number of retries per recipient and event.
+        pushgateway: a Prometheus Pushgateway that receives the metrics of a refresh. They replace the group
+            `job="rayflow", table="NAME"`.
+        timeout_seconds: time limit for delivering one event to all recipients in parallel, including retries; at most
+            10 s after SIGTERM or Ctrl-C. A command is then killed with its process group.
+        max_retries: maximum number of retries per recipient and event, with exponential backoff from 0.5 s or after the
+            server's `Retry-After`. Retried are a failed connection, 10 s without a reply, HTTP 408, 429 and 5xx, and a
+            command's exit code 75. A redirect is a failure.
     """
 
     slack: Webhooks = ()

@@ -2,6 +2,9 @@
 
 All of them start the same idempotent command. At clock changes each follows its own rules, which the files
 name. The manifests for Kubernetes are made in `rayflow.cluster.kubernetes`.
+
+`--missed run-all` becomes `catchup=True` in Airflow, and elsewhere `rayflow schedule catch-up`, which refreshes every
+scheduled day since the last completed refresh. A schedule with `--program` keeps its own command.
 """
 
 from __future__ import annotations

@@ -1,4 +1,16 @@
-"""The learning rate and the weight of `stay_close` of a round or a night, which follow from the last training."""
+"""The learning rate and the weight of `stay_close` of a round or a night, which follow from the last training.
+
+    the last training                            learning rate                    weight of `stay_close`
+    exceeded `max_drift` before scaling          x 0.7, down to x 0.25            x 2
+    used more than 70% of `max_drift`                                             x 2
+    used less than 40% of `max_drift`                                             x 0.5
+    lost, diverged, or broke another limit       x 0.5
+    did not pass, and drifted less than 0.002    x 2
+
+The weight stays between its lowest value and eight times that. The rate also falls with the fourth root of the number
+of rows. Under an adaptive rate, a factor below 1 applies to `train.target_kl`, squared. A night's target recovers after
+a promotion, up to the configured one.
+"""
 
 from __future__ import annotations
 

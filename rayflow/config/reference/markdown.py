@@ -1,9 +1,13 @@
-"""The settings reference as a Markdown page: what `rayflow settings` prints, and REFERENCE.md holds."""
+"""The settings reference as a Markdown page: what `rayflow settings` prints, and REFERENCE.md holds.
+
+Its last part is `files.md`, whose links are relative to REFERENCE.md.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 from rayflow.config.reference.catalog import (
     DEFINITIONS,
@@ -21,10 +25,12 @@ from rayflow.core.options import DEFAULT_KINDS
 REGENERATE = "rayflow settings > rayflow/docs/REFERENCE.md"
 
 _INTRODUCTION = f"""\
-<!-- Generated from the docstrings of the options classes. Edit those, then run: {REGENERATE} -->
+<!-- Generated from the docstrings of the options classes, and from rayflow/config/reference/files.md.
+     Edit those, then run: {REGENERATE} -->
 # Settings reference
 
-Every setting of every job and built-in plugin. [Configuration](configure-a-project.md) explains files, `extends` and `--set`.
+Every setting of every job and built-in plugin, and at the end the [files and exit codes](#files-and-exit-codes).
+[Configuration](configure-a-project.md) explains files, `extends` and `--set`.
 `rayflow settings WORD` searches this page, and `rayflow show FILE` prints the values that a job will use.
 
 - A key is a dotted path, as `--set` takes it. `[]` stands for a list entry, and `NAME` for a name that you choose.
@@ -36,6 +42,7 @@ Every setting of every job and built-in plugin. [Configuration](configure-a-proj
 _TYPES = {"integer": "int", "number": "float", "boolean": "bool"}
 _LIMITS = {"exclusiveMinimum": ">", "minimum": "≥", "exclusiveMaximum": "<", "maximum": "≤"}
 _LONGEST_DEFAULT = 60
+_FILES = Path(__file__).with_name("files.md")
 
 
 def reference_page() -> str:
@@ -57,6 +64,21 @@ def matching_settings(word: str) -> list[tuple[str, str, str]]:
                 plain = [text.replace("`", "") for text in (f"{key} ({where})", f"{kind}; {default}")]
                 found.append((plain[0], plain[1], _sentence(setting.description)))
     return found
+
+
+def matching_formats(word: str, in_text: bool) -> list[str]:
+    """The sections on files and exit codes with a word in their title, or with `in_text` anywhere."""
+    word, sections = word.lower(), _format_sections()
+    found = [title for title in sections if word in title.lower()]
+    if in_text and not found:
+        found = [title for title, text in sections.items() if word in text.lower()]
+    return [sections[title] for title in found]
+
+
+def _format_sections() -> dict[str, str]:
+    """Each section with its heading, by title."""
+    _, *sections = re.split(r"^(?=### )", _FILES.read_text(encoding="utf-8"), flags=re.MULTILINE)
+    return {text.partition("\n")[0].removeprefix("### "): text.strip() for text in sections}
 
 
 class _Page:
@@ -93,6 +115,7 @@ class _Page:
                 )
         if self.catalog.cluster is not None:
             yield from self._sections(self.catalog.cluster, "##", "These settings are given with `--set`.")
+        yield _FILES.read_text(encoding="utf-8").strip()
 
     def _contents(self) -> str:
         rows = ["| section | contents |", "|---|---|"]
@@ -107,6 +130,8 @@ class _Page:
                 for kind, block in kinds.blocks.items()
             ]
             rows.append(f"| {self._link(family)} | {', '.join(inner)} |")
+        formats = ", ".join(f"[{title}](#{_anchor(title)})" for title in _format_sections())
+        rows.append(f"| [Files and exit codes](#files-and-exit-codes) | {formats} |")
         return "\n".join(rows)
 
     def _below(self, root: str) -> list[Block]:
@@ -189,8 +214,11 @@ class _Page:
         return f"{_TYPES.get(kind, kind)} {limits}".strip()
 
     def _link(self, name: str, text: str | None = None) -> str:
-        anchor = re.sub(r"[^\w -]", "", self.titles[name].lower()).replace(" ", "-")
-        return f"[{text or self.titles[name]}](#{anchor})"
+        return f"[{text or self.titles[name]}](#{_anchor(self.titles[name])})"
+
+
+def _anchor(title: str) -> str:
+    return re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
 
 
 def _key(block: Block, setting: Setting) -> str:

@@ -4,6 +4,9 @@ Shards are committed in waves, minutes apart, so they say little about the rate.
 part of the rows in progress that is done, by their tokens where an engine counts these. It divides by the seconds in
 which workers were busy, which leaves out an engine's start and a wait for the stage before, and multiplies by the
 workers that are alive now.
+
+A short stage whose responses loop shows too little time until the loops appear. A reward model shows too much time
+while sampling has its cores. A custom engine reports finished prompts only.
 """
 
 from __future__ import annotations

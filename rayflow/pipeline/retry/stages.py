@@ -2,6 +2,9 @@
 
 A shard stage computes only those rows. A stage that is one piece of work, such as training, starts again, but only
 if a recovered row has reached it.
+
+A measured `beta` or reward range is measured again, and selection, pairs and reference follow. It is kept if a new
+value would repeat resampling or a ranker's labelling. Summaries such as win rates are recomputed from the stored rows.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 A digest is no part of a stage's fingerprint. So a stage that is stored without one stays valid, and a
 change that means nothing can be accepted.
+
+`rayflow select` does not load the reward, so it fails on outdated scores unless `on_code_change` is "ignore". A study
+retrains a method that needs a new evaluation if its model was deleted (`keep_models`). If the code that labelled a
+study's preferences has changed, the study needs a new name.
 """
 
 from __future__ import annotations

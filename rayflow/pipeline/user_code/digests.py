@@ -1,4 +1,17 @@
-"""The digests of the user's code that settings name as "module:name"."""
+"""The digests of the user's code that settings name as "module:name".
+
+That is a reward (also inside `ensemble` or `by_task`), loss, selection, pairing, judge, layout or engine. A digest has:
+
+- the named function or class, and the definitions that it uses, in any of the user's modules;
+- statements with side effects on import, such as a decorator that registers a function;
+- the entire module, if it looks up names at run time (`globals()`, `eval`);
+- editable installs, up to 300 modules;
+- for `__main__:name` in a script or notebook, its bytecode and the functions and plain values that it uses.
+
+It omits other definitions in the same files, `if __name__ == "__main__":`, comments, docstrings, formatting and file
+locations. It also omits rayflow, the standard library, installed packages, and a script's variables that the code
+itself changes, such as a cache.
+"""
 
 from __future__ import annotations
 

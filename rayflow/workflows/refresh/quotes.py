@@ -1,4 +1,9 @@
-"""Text of deleted rows outside the rows: in an error, in a sentence on a label, or among a report's examples."""
+"""Text of deleted rows outside the rows: in an error, in a sentence on a label, or among a report's examples.
+
+The history, the verdicts and the model cards lose each sentence that quotes the text, or a value that only these rows
+have. The errors of all failed nights are erased, because an error may quote any part of a row. Each training's summary
+keeps only its main figures. A text is erased even if no row has it any more, but `--column` needs a stored row.
+"""
 
 from __future__ import annotations
 

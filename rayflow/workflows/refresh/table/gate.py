@@ -6,6 +6,11 @@ with few new prompts; so a check fails only where the number is beyond the limit
 
 Drift is forgiven where it is an improvement: the model or the sampling has changed, and promoted responses that are
 scored again get the rewards that they had (see `rescore`).
+
+With `promote`, new rows are compared with the same model's promoted rows, or with the previous model's while there are
+fewer than 20, and every version is rescored. A new model in service may then change the length, and one that a person
+chose may also lower the rewards. After a change of the reward's settings nothing is rescored. After a change of its
+model's weights, rewards are not compared.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 The table has the texts and lengths of responses, but no token ids. Scoring, selection and pairing need no more. Their
 place is taken by negative ids, which no model accepts.
+
+A held-back version's responses are reused if only checks on counts failed. On the same day, they are also reused if
+the checks of length and distinctness passed. `--retry-failed` retries the latest day's failures, with any prompts added
+since, and reuses their responses while `retention.runs` keeps them. A recovered prompt gives the day a new version.
 """
 
 from __future__ import annotations

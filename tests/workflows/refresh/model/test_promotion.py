@@ -431,10 +431,14 @@ def test_mistakes_are_refused_by_the_dry_run(
     assert not loop.root.root.exists()
 
 
-def test_the_guide_has_a_valid_configuration_and_every_setting(tmp_path: Path) -> None:
+def test_the_guide_has_a_valid_configuration_and_the_reference_every_setting(tmp_path: Path) -> None:
     path = tmp_path / "nightly.yaml"
     path.write_text(block("yaml", "# nightly.yaml\nname: assistant"))
     assert load_config(path, [], RefreshConfig).refresh.trains
-    guide = GUIDES[ROOT / "rayflow/docs/refresh-nightly.md"]
-    for options in (PromoteOptions, GateOptions, RetentionOptions):
-        assert [name for name in options.model_fields if f"`{name}`" not in guide] == []
+    reference = GUIDES[ROOT / "rayflow/docs/REFERENCE.md"]
+    for key, options in {
+        "promote": PromoteOptions,
+        "gate": GateOptions,
+        "retention": RetentionOptions,
+    }.items():
+        assert [name for name in options.model_fields if f"`refresh.{key}.{name}`" not in reference] == []
