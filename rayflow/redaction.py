@@ -3,6 +3,12 @@
 A secret is recognized by its value (an environment variable, also URL-encoded, escaped or truncated) or by its syntax
 (a URL's password, an Authorization header, a provider's key prefix). Every `RayflowError` is redacted when it is
 created, so this module imports nothing from the package.
+
+A variable counts if it is named like a secret, by `token_env` or by `--env`, as does a password or key inside a
+variable's URL or connection string. A value under 12 characters is recognized only if it has at least 6, and both
+letters and other characters. Syntax is not matched on standard output. The output of C code and subprocesses is
+redacted for reward functions in a child process, and in a run's log files within about ten seconds, but not where it
+goes straight to the terminal.
 """
 
 from __future__ import annotations

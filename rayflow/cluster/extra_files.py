@@ -2,6 +2,11 @@
 
 Each file keeps its path relative to the working directory, or to the module that reads it. On the cluster both are
 the job's directory.
+
+A file from elsewhere keeps only its file name. Hidden files in an included directory are skipped. In a package, only
+the modules that the configuration names are searched for literal paths, although the entire package is sent. A
+computed file name is not found. A directory, a file that looks like a secret, and a path outside the project get a
+warning instead of being sent.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The local data files of a job: copied into its package, and named in its settings as the cluster will see them."""
+"""The local data files of a job: copied into its package, and named in its settings as the cluster will see them.
+
+A refresh with `{date}` in a local path sends that day's data. With `missing: keep` it also sends the
+`refresh.catch_up_days` days before it, so that skipped days are read.
+"""
 
 from __future__ import annotations
 

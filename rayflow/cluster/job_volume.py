@@ -1,4 +1,10 @@
-"""The user's configuration and code as a ConfigMap, and the volume that shows them to a job's pods."""
+"""The user's configuration and code as a ConfigMap, and the volume that shows them to a job's pods.
+
+The ConfigMap is read-only, and its name includes a hash of its content. The job runs in /opt/rayflow-job, against
+which relative paths are resolved, and every pod imports the user's modules from there. A configuration on the shared
+volume runs in its own directory instead: `--set config=...` names it where the rendering machine does not mount the
+volume.
+"""
 
 from __future__ import annotations
 

@@ -130,9 +130,14 @@ class PatchTarget(Options):
 class Patch(Options):
     """A change to the rendered manifests.
 
+    Mappings are merged, and `null` deletes a key. Containers, variables, volumes and worker groups are merged by
+    name, and mounts by path. The name `"*"` stands for all entries, and `$patch: delete` removes an entry. Other
+    lists are replaced. Pods are patched first, then the objects around them. A patch of a RayCluster's `spec` also
+    changes the cluster of every RayJob. Field names are not checked: use `kubectl apply --dry-run=server`.
+
     Attributes:
         target: the objects to change.
-        patch: fields to merge into them (the rules are in rayflow/docs/set-up-a-cluster.md).
+        patch: fields to merge into them.
     """
 
     target: PatchTarget
@@ -162,6 +167,7 @@ class PlatformOptions(Options):
         namespace: namespace of every object. If unset, kubectl's current namespace.
         image_pull_secrets: Secrets with the registry's credentials, for every pod.
         queue: name of a Kueue LocalQueue. Kueue admits an entire Ray cluster, so worker groups get a fixed size.
+            The cluster is deleted a minute after its job, and no RayCronJob is written.
         queue_priority_class: name of a Kueue WorkloadPriorityClass, which orders the queue.
         priority_class: PriorityClass of every pod.
         labels: labels of every object and every pod.

@@ -1,6 +1,10 @@
 """The pip requirements of a submitted job, as the `pip` field of Ray's runtime environment.
 
 Local wheels and source archives travel with the job. Ray installs the requirements on every node that the job uses.
+
+Ray first copies its virtual environment, once for each node and set of requirements. The job runs in that copy, so
+`--python` has no effect. A class in `kind: module:Class` must also be importable on the submitting machine, because
+it validates its own settings. A `function` need not be.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Sizes a cluster's pools by a job's work, and its shards by the job's tokens."""
+"""Sizes a cluster's pools by a job's work, and its shards by the job's tokens.
+
+- `gpus_scoring` is the split of the GPUs with which the slower of sampling and scoring ends soonest.
+- `shard_size` is about two minutes of an engine's work, or a million tokens on an unknown GPU, up to 64 prompts. It
+  is larger where the driver would get over 5 shards a second, and smaller where a worker would get under 4 shards.
+- `in_flight` is the shards that fill the engine's batch, and two more.
+
+Only prompts in local files are counted. Without a GPU, a reward gets one worker for every four GPUs, and at least
+four.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 What was told is remembered in the training stage's folder (in an evaluation, which trains nothing, in its last
 stage's), so a resumed run goes on in the tracker too, and a training that is redone begins anew there.
+
+A resumed run logs to the same tracker run. If the tracker is down, the run warns and continues. It retries every five
+minutes and at the end, and then sends the missed steps.
 """
 
 from __future__ import annotations

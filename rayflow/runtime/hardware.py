@@ -8,6 +8,10 @@ A step of a language model allocates and frees tensors of tens of megabytes. gli
 the system at once, and fetching and clearing their pages again takes about a tenth of a step's time. A
 process on CPU therefore keeps the memory that it frees, and stays at its peak size, which it would reach
 again in the next step anyway.
+
+A Ray that rayflow starts on at most 8 cores, without GPU pools, gets these settings in `GLIBC_TUNABLES`. To opt out,
+set that variable or `MALLOC_ARENA_MAX`. `THP_MEM_ALLOC_ENABLE=0` opts out of huge pages (see `main_memory`); on a
+cluster, set it in the workers' environment.
 """
 
 from __future__ import annotations

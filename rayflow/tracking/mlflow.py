@@ -29,7 +29,7 @@ class Mlflow:
     """Metrics by step, the configuration as parameters, report and configuration as files."""
 
     class Config(KindOptions):
-        """Logs the run to MLflow.
+        """Logs the run to MLflow, and uploads its configuration, summary and report, which quotes prompts.
 
         Attributes:
             uri: the tracking server or store. If unset, MLFLOW_TRACKING_URI, or MLflow's default. It is stored with

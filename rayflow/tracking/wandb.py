@@ -18,6 +18,8 @@ class Wandb:
     class Config(KindOptions):
         """Logs the run to Weights & Biases. The API key comes from `wandb login` or WANDB_API_KEY.
 
+        The configuration, the summary and the report, which quotes prompts, are uploaded too.
+
         Attributes:
             project: the W&B project that the run belongs to.
             entity: the user or team that owns the project. If unset, the API key's default entity.

@@ -7,6 +7,14 @@ Every decoding step reads the weights once, and the cache of every sequence in t
 tokens a second, and the sequences are as many as its cache holds. Large batches of short sequences are bound by
 arithmetic instead. All responses count as `max_tokens` long, and a running one as half of that. The batch counts as
 full, and tensor parallelism as free. Once a stage runs, its progress shows the measured speed.
+
+The estimate is 80% of that bound, or a quarter of the published FLOPS if that is less, plus the time to read the
+prompts. A prompt counts as one token for every four bytes. The cache gets `gpu_memory_utilization` of the memory,
+less the weights and 5% for vLLM itself. Sliding windows, latent attention, recurrent layers and an fp8 cache are
+counted.
+
+Scoring and training reach 35% of the published FLOPS. A forward pass takes two operations per token and active
+parameter. Training counts as three such passes, or two with an adapter, and one more with gradient checkpointing.
 """
 
 from __future__ import annotations

@@ -1,6 +1,18 @@
 """A process that runs several stages: what it keeps loaded between them, and the release of all else.
 
 The local runner can keep one engine and one reward. An actor of Ray Data's persistent pools keeps its pool's.
+
+New weights reach an engine only through the saved model, so a killed run resumes like any other. Every reload is
+checked: no weight may be missing, and a probe's log-probabilities must be finite and new. Only the engine restarts,
+inside its running worker, if that check fails or in these cases:
+
+- It gets its first LoRA adapter, or one of another rank. A run that trains an adapter starts vLLM twice in total.
+- The next model has another architecture, or the engine's settings differ.
+- It needs new full weights and is quantized, uses speculative decoding, has a custom `worker_extension_cls`, or runs
+  on a CPU with `enforce_eager: false`.
+
+A reward that calls an endpoint is set up again for each step. An engine plugin stays loaded while its model is the
+same; `EngineNeeds` has the methods by which it can load new weights.
 """
 
 from __future__ import annotations

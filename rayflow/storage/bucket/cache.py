@@ -4,6 +4,8 @@
     ~/.cache/rayflow/buckets/notes/DIGEST         which version it is; locked while it is fetched, touched when used
 
 A newer version takes the place of an older one. Where the disk has no room, what was unused for longest goes.
+
+Unused copies are evicted when the disk is 80% full.
 """
 
 from __future__ import annotations

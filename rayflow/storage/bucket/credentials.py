@@ -3,6 +3,9 @@
 obstore and deltalake ask the machine's metadata address whenever they find no credentials. On a laptop that is a long
 wait, and on a shared machine somebody else's identity. So neither is started without credentials, unless `INSTANCE`
 asks for the machine's own.
+
+If no variable sets the S3 region or endpoint, they come from the AWS profile, including its `services` section. For a
+refresh on Azurite, Azure's emulator, deltalake also needs AZURE_STORAGE_USE_EMULATOR=true.
 """
 
 from __future__ import annotations

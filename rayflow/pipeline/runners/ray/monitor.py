@@ -5,6 +5,10 @@ recorded where the work is done, once a shard, so they cost microseconds; a rate
 `sum by (stage) (rate(ray_rayflow_rows_total[1m]))`, and in the same way tokens, scores and failures. The
 acceptance rate is `accepted / visited`. How long the queue before each stage is, and how training goes, the
 driver says.
+
+For a round, the label `run` is `NAME/round-2`. Ray derives a histogram's `_sum` from its buckets, so the exact mean
+time of a shard is `ray_rayflow_work_seconds_total / ray_rayflow_shard_seconds_count`. The head lists all nodes for
+Prometheus in `prom_metrics_service_discovery.json` of its temporary directory.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 Ray Data ends an actor pool with its dataset. This dataset does not end: its source yields the shards of one step after
 another. An actor that gets the first shard of a new step loads that step's weights into its running engine.
 Ray Data restarts a lost actor and gives it the same shards again, so the shard decides the weights.
+
+If the cluster has no capacity for all engines and a reward worker, as with a node missing, the engines start for each
+stage that samples. The same engines answer the validation prompts and sample the next round. One engine's worker also
+measures the drift; on a GPU its engine sleeps meanwhile, unless another GPU is free. Models are scaled back or
+averaged on a trainer's node, so the head holds no weights. The workers log to `logs/pool-*.log`.
 """
 
 from __future__ import annotations
