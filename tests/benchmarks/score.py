@@ -4,6 +4,9 @@ A random classifier in bfloat16, each side with its own copy in one process, the
 tokenise; transformers has the best of a few batch sizes. The sides take turns, each time with another prompt.
 With `--vllm` the same reward in vLLM's pooling runner is a third side, in a process of its own. With `--family
 mistral` transformers reads every text whole in the reward, too, which is where `backend: auto` takes vLLM.
+
+The shape with the least to share:
+`--prompt-tokens 64 --response-tokens 512 --candidates 16 --padded-batches 1 4 16`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """`init --data` with its defaults beside TRL's SFTTrainer and TF-IDF, on 300 random rows of a public table.
 
 All models get the prompt that `init` wrote, and answer the test rows greedily. Needs scikit-learn.
+
+The data directory has files such as banking77-train.csv and banking77-test.csv. Except on NL2Bash, the published
+figures of TRL are from greedy decoding in transformers; this command uses vLLM.
 """
 
 from __future__ import annotations

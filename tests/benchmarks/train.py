@@ -4,6 +4,10 @@ Pairs per second over whole optimizer steps, without the first. Each side has it
 memory, and the sides take turns step by step. Both have their reference log-probabilities already. TRL gets the best
 of a few batch sizes and rayflow's malloc settings; its padding-free mode is disabled upstream in the releases seen.
 With `--adapter 32` both train adapters of that rank instead of all weights.
+
+The shape with the least to share:
+`--precision float32 --shapes 64x512 --prompts-per-step 1 --pairs-per-prompt 2 --trl-batches 1`.
+On CPUs, TRL also computes the LM head for prompt tokens, which favours rayflow.
 """
 
 from __future__ import annotations

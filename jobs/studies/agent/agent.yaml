@@ -1,4 +1,4 @@
-# A model learns from its own successful episodes, which collect.py has logged. See README.md.
+# A model learns from its own successful episodes, which collect.py has logged. See rayflow/docs/evidence.md.
 name: agent
 seed: 1
 model: ibm-granite/granite-4.0-350m

@@ -1,4 +1,6 @@
-"""Collects an agent's episodes from an OpenAI-compatible server, as rows for `source: given`. See README.md.
+"""Collects an agent's episodes from an OpenAI-compatible server, as rows for `source: given`.
+
+See rayflow/docs/evidence.md.
 
 python collect.py SPLIT OUTPUT [--tasks N] [--episodes N] [--temperature T] [--url URL]
 """

@@ -1,4 +1,5 @@
-# The recipe against a reward model, with one guard and no limits, so that overoptimization can show. See README.md.
+# The recipe against a reward model, with one guard and no limits, so that overoptimization can show.
+# See rayflow/docs/evidence.md.
 name: frozen
 model: HuggingFaceTB/SmolLM2-135M-Instruct
 prompts:

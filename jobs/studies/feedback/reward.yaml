@@ -1,4 +1,4 @@
-# The reward model, from simulated ratings. See README.md.
+# The reward model, from simulated ratings. See rayflow/docs/evidence.md.
 name: frozen-reward
 model: cross-encoder/ms-marco-MiniLM-L6-v2
 kind: classifier

@@ -1,4 +1,14 @@
-"""One seed of the study, with simulated raters. See README.md. Call it in an empty directory. It resumes."""
+"""One seed of the study, with simulated raters. Call it in an empty directory. It resumes.
+
+The prompts are messages of banking77 (Casanueva et al. 2020, CC BY 4.0). The frozen reward gets all 384 ratings of the
+starting model's responses. The retrained reward gets 128 of them, and 64 of the policy's after rounds 2, 3, 4 and 6.
+Both train with the recipe at a fixed rate, and every round continues the one before it. A job with the default limits
+would discard many of these rounds. Two further arms compare RSO with top-k, whose difference changes sign with the
+seed. rayflow/docs/evidence.md has the results.
+
+The rate, the guard and the rounds of retraining were chosen on seed 1. Without the guard against fewer than three
+words, every response was empty after two rounds. On the first task, QAMR, both rewards taught the model to copy.
+"""
 
 from __future__ import annotations
 

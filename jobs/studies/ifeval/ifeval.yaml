@@ -1,5 +1,21 @@
 # Instruction following from the policy's own samples, edited by rule.
-# Run it from the repository's root. ../README.md has the method and the results.
+# Run it from the repository's root. rayflow/docs/evidence.md has the method and the results.
+# --set train.choose=null leaves the adapter unscaled. These commands turn a run into the study's tables:
+#   python jobs/studies/ifeval/perplexity.py science.txt runs/ifeval/15-train/model     # for damage.json
+#   rayflow evaluate jobs/studies/ifeval/measure.yaml                                   # likewise
+#   python jobs/studies/ifeval/collect.py jobs/studies/ifeval/controls.jsonl.gz half-1=runs/ifeval --no-before
+#   python jobs/studies/ifeval/score.py google/IFEval                                   # tables.md and tradeoff.svg
+# science.txt is from the Australian Broadcasting Commission's corpus in NLTK's data. measure.yaml reads question.jsonl
+# of MT-Bench (github.com/lm-sys/FastChat). The stored responses have the `key` of IFEval (arXiv:2311.07911), the
+# `model` (half-N is scaled, seed-N unscaled) and its `response`, which may quote the prompt.
+#
+# - The training prompts are model-written. They share no six words in a row with IFEval, but their author knew its
+#   style. Some prompts of stay_close resemble the held-out kinds.
+# - The scale was chosen on 100 of the 500 prompts of held-out kinds, on which the scaled adapters stay level.
+# - The two scaled seeds are the best and the worst of three unscaled ones. Only seed 1 was compared with the starting
+#   model on the validation prompts. It won just 51.6%, so another seed may keep the starting model.
+# - Each scaled adapter gives no answer in five of thirty responses. Unscaled responses are bland and often factually
+#   wrong (both model-labelled).
 name: ifeval
 seed: 1
 model: HuggingFaceTB/SmolLM2-135M-Instruct

@@ -1,6 +1,9 @@
-"""Five nights of a classifier from `rayflow init --data`, and one training on all their rows. See README.md.
+"""Five nights of a classifier from `rayflow init --data`, and one training on all their rows.
 
-Call it in an empty directory. It resumes.
+Call it in an empty directory. It resumes. See rayflow/docs/evidence.md.
+
+The rows are from banking77 (Casanueva et al. 2020, CC BY 4.0). The first model learns 100 rows with ten labels. From
+day 3 the rows have five more labels, which the template does not list.
 """
 
 from __future__ import annotations

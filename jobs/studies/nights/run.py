@@ -1,6 +1,10 @@
-"""Ten nights with untouched defaults, and the models in service on test prompts. See README.md.
+"""Ten nights with untouched defaults, and the models in service on test prompts. See rayflow/docs/evidence.md.
 
 Call it in an empty directory. It resumes.
+
+It needs the directory of the WebNLG study after its SFT, and a text for the perplexity. The stored results used 4,096
+tokens of GSM8K's test questions (Cobbe et al. 2021, MIT). small-days.json and large-days.json have every night's
+figures. The two sizes have different test prompts. The stored responses restate facts of WebNLG (CC BY-NC-SA 4.0).
 """
 
 from __future__ import annotations

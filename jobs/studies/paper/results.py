@@ -36,7 +36,7 @@ CLAIMS = {
     "Beta 0.5 beats 0.05 and 5": ("rso", "beta-low beta-high"),
     "RS-DPO beats best against worst, good reward model": ("rs-dpo-good", "best-worst-good"),
     "RS-DPO beats best against worst, weak reward model": ("rs-dpo-weak", "best-worst-weak"),
-    "Ours: the recipe beats RSO": ("recipe", "rso"),
+    "Ours: SFT and DPO beat DPO alone": ("recipe", "rso"),
     "Ours: more prompts beat more candidates": ("recipe-wide", "recipe"),
 }
 BETAS = {"top-k": "0 (top-k)", "beta-low": "0.05", "rso": "0.5", "beta-high": "5", "plain": "∞ (plain)"}

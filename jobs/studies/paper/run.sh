@@ -1,5 +1,19 @@
 #!/usr/bin/env bash
 # The RSO paper's experiment, in a working directory that has the WebNLG study's data/. It resumes.
+# See rayflow/docs/evidence.md. responses.jsonl.gz has a line for each training, with its test responses and the
+# ranker's verdicts. The responses restate facts of WebNLG (CC BY-NC-SA 4.0); ../webnlg/prepare.py names its sources.
+#
+# - A method keeps the SFT model if no learning rate beats SFT on the validation prompts. Three rows did so, and the
+#   claims about people's pairs and about the hinge loss rest partly on them.
+# - RSO, plain samples and top-k have three seeds, which share the SFT model, the ranker and the candidates. The
+#   intervals assume that every other row varies with its seed as much as these.
+# - chrF++ weighs precision and recall equally, so that it does not favour long responses.
+# - The losses have a gamma of 0.3. At the paper's 0.05, all three would stay the same straight line in 25 steps.
+# - rayflow's limits are off, so that the tables show each method's faults. Drift was not measured.
+# - The ranker agrees with 79% of people's 181 widest held-out pairs. The good and the weak classifier agree with 79%
+#   and 62% of all 1,796. On the policy's samples, these three agree with chrF++ in only 62%, 61% and 54%.
+# - T5's vocabulary lacks some letters, so every model misspells some names.
+# - Nine trainings used a second copy of the SFT model and the ranker, which gave the same test responses and verdicts.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 export PYTHONPATH=$here/../../..

@@ -38,17 +38,17 @@ rows:
     settings: {select: {kind: threshold, threshold: 0.7, scale: prompt}, pair: none, train.loss: {kind: sft}}
 
   recipe:
-    title: the recommended recipe
+    title: RSO with SFT and DPO
     num_seeds: 1
     settings:
       <<: &recipe {select.beta: auto, pair.ties: random, train.loss: {kind: sft_dpo}}
       select.num_accepted: 4
       train.num_epochs: 2
       train.batch_size: 8
-  # These two sample as many candidates as the recipe, and train on as many tokens.
-  recipe-8: {title: "the recipe, 8 accepted and one epoch", num_seeds: 1, settings: *recipe}
+  # These two sample as many candidates as the row above, and train on as many tokens.
+  recipe-8: {title: "RSO with SFT and DPO, 8 accepted and one epoch", num_seeds: 1, settings: *recipe}
   recipe-wide:
-    title: the recipe, 2 of 16 candidates on four times the prompts
+    title: RSO with SFT and DPO, 2 of 16 candidates on four times the prompts
     num_seeds: 1
     settings: {<<: *recipe, prompts.train.limit: 400, sample.num_candidates: 16, select.num_accepted: 2, train.batch_size: 16}
 

@@ -1,4 +1,21 @@
-"""Trains a task's students for equal times, and stores their greedy responses. See README.md."""
+"""Trains a task's students for equal times, and stores their greedy responses. See rayflow/docs/evidence.md.
+
+In an empty directory, with the repository on PYTHONPATH (about 75 minutes a task on one core):
+
+    python -m jobs.studies.teacher.tasks DATA
+    for task in banking77 webnlg; do
+      (cd $task && rayflow run /path/to/rayflow/jobs/studies/teacher/teacher.yaml)
+      python -m jobs.studies.teacher.run $task --split test
+    done
+    python -m jobs.studies.teacher.results
+
+DATA has tables/banking77-{train,test}.csv.gz (Casanueva et al. 2020, CC BY 4.0), and webnlg/webnlg-{train,dev}.jsonl.gz
+(CC BY-NC-SA 4.0) with the columns `prompt`, `references` and `triples`.
+
+A student's time includes the teacher's work for it, but not the teacher's training or the start of engines. Each task
+uses the best of the three losses in plugins.py on 400 validation rows, which favours on-policy distillation. Few rates
+were tried. The teacher has only 2.7 times the student's parameters.
+"""
 
 from __future__ import annotations
 

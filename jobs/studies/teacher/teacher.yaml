@@ -1,4 +1,4 @@
-# The teacher of a task: one epoch on its gold answers. Run it in the task's directory. See README.md.
+# The teacher of a task: one epoch on its gold answers. Run it in the task's directory. See rayflow/docs/evidence.md.
 name: teacher
 seed: 1
 model: HuggingFaceTB/SmolLM2-360M-Instruct

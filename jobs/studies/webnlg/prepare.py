@@ -1,6 +1,17 @@
-"""Writes the study's data into data/, from clones of three public repositories. See README.md.
+"""Writes the study's data into data/, from clones of three public repositories. See rayflow/docs/evidence.md.
 
 python prepare.py WEBNLG_DATASET CHALLENGE_2020 FACTSPOTTER
+
+WebNLG is licensed CC BY-NC-SA 4.0, and is not in this repository. Crowd workers wrote its references and ratings.
+
+- gitlab.com/shimorina/webnlg-dataset has the facts and references, in release_v3.0/en. The study read them from a
+  copy, commit f99e81e of github.com/OHonSam/webnlg-dataset.
+- github.com/WebNLG/challenge-2020 has the texts of 16 systems, rated from 0 to 100 on five criteria.
+- github.com/guihuzhang/FactSpotter has a copy of the 2017 ratings: 9 systems, from 1 to 3 on three criteria.
+
+Nobody was asked to compare two texts: pairs are derived from the ratings. In 2020 the mean of the five criteria must
+differ by 10. In 2017, 0.6 semantics + 0.2 fluency + 0.2 grammar must differ by 0.4. Equal texts are merged, and their
+ratings averaged. splits.json names the inputs of each file. No rated input is among the policy's prompts.
 """
 
 from __future__ import annotations

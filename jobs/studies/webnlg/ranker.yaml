@@ -1,4 +1,4 @@
-# RSO's pairwise ranker, from the three widest pairs of each rated input. See ../recipe/README.md.
+# RSO's pairwise ranker, from the three widest pairs of each rated input. See rayflow/docs/evidence.md.
 extends: reward.yaml
 name: webnlg-ranker
 kind: ranker

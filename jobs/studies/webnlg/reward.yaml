@@ -1,4 +1,4 @@
-# The reward model, from people's ratings. See README.md.
+# The reward model, from people's ratings. See rayflow/docs/evidence.md.
 name: webnlg-reward
 seed: 1
 model: cross-encoder/ms-marco-MiniLM-L6-v2

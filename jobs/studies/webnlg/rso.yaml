@@ -1,4 +1,4 @@
-# RSO against the reward model from people's ratings. See README.md.
+# RSO against the reward model from people's ratings. See rayflow/docs/evidence.md.
 name: rso-seed-1
 seed: 1
 model: runs/webnlg-sft/03-train/model

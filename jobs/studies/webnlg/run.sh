@@ -1,5 +1,8 @@
 #!/usr/bin/env bash
 # The study, in a working directory that has prepare.py's data/. It resumes.
+# responses.jsonl.gz has the models' test responses, as prompt_id, model and response. They restate facts of WebNLG
+# (CC BY-NC-SA 4.0). The settings of rso.yaml were chosen among five on 200 validation prompts, before any model saw
+# the test prompts. The seeds share the reward model, the SFT model and the prompts. Drift was not measured.
 set -euo pipefail
 here=$(dirname "$0")
 cp "$here"/*.yaml "$here/measures.py" .

@@ -1,4 +1,4 @@
-# The model that RSO starts from: one epoch on 1,000 references. See README.md.
+# The model that RSO starts from: one epoch on 1,000 references. See rayflow/docs/evidence.md.
 name: webnlg-sft
 seed: 1
 model: HuggingFaceTB/SmolLM2-135M-Instruct
