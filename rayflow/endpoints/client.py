@@ -1,4 +1,9 @@
-"""The client for OpenAI-compatible servers: vLLM, gateways and commercial APIs."""
+"""The client for OpenAI-compatible servers: vLLM, gateways and commercial APIs.
+
+To use it in a plugin, derive your `Config` from `options.EndpointOptions`, call `Endpoint(options).setup()`, and
+await `complete(protocol.Request(...))`. The stage passes the job's directory and meter in a context variable, so
+storage, rate limits and the budget apply without further code. Equal requests must have equal seeds after a resume.
+"""
 
 from __future__ import annotations
 

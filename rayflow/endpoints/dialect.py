@@ -1,4 +1,20 @@
-"""What one server refuses of OpenAI's API, learned from its error messages."""
+"""What one server refuses of OpenAI's API, learned from its error messages.
+
+| the server | the client |
+|---|---|
+| rejects `n`, or returns fewer responses | requests the rest one by one, each with its own seed |
+| rejects `max_tokens` | sends `max_completion_tokens` |
+| rejects `seed` | omits it |
+| rejects or ignores logprobs | requests the top 5 instead of 20, then none; a judge falls back to samples |
+| rejects another parameter | fails the row, and names the `extra` that removes the key |
+| rejects one request as too large, also with 429, or truncates the input (Ollama) | fails that row |
+| filters a response, or returns an empty one | counts it as missing |
+| aborts a response with an error | samples it again, twice at most; a judge then treats it as truncated |
+| returns equal responses to one prompt | warns once |
+
+`extra: {n: 1}` avoids the first rejection of `n`, as by Anthropic. Azure OpenAI gets a key as `api-key`, and an Entra
+ID token as a bearer token.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""Requests and tokens that are expected before any is sent, for the dry run."""
+"""Requests and tokens that are expected before any is sent, for the dry run.
+
+The estimate uses the first 64 prompts and 4 bytes a token. It assumes that every response is `max_tokens` long and
+passes a chain's `min_reward`. A second line is for servers without `n`, which bill the prompt once for each response.
+
+It covers one round. It excludes `train.choose`, the comparisons of a pairwise ensemble with a judge among its
+members, and the samples to which a judge falls back without logprobs (`method: samples` includes these). The budget
+and the ledger count all of them.
+"""
 
 from __future__ import annotations
 

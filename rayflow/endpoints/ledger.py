@@ -7,6 +7,9 @@
 
 Usage moves down this list by writer, and is written before its source is deleted. So a kill loses nothing, and a writer
 that is found in two places counts once.
+
+Only answered requests count. Tokens are the server's own count, or an estimate if it reports none, and cost uses the
+`price` at the time of each request. summary.json has the totals as `spend`.
 """
 
 from __future__ import annotations

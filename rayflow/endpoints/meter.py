@@ -2,6 +2,13 @@
 
 The meter never blocks: it grants a request or says how long to wait. So it can be an object in the driver's process, or
 a Ray actor for all workers.
+
+Each request reserves its upper bound: a token for each byte of its prompt, and `max_tokens` for each response. So a
+job stops a little below its budget. If a server bills more than that bound, later requests reserve more. The
+reservations of a lost Ray worker count as spent after `timeout_s` and a minute, until the next resume.
+
+Requests are spread evenly over the minute. A request counts its `max_tokens` against `tokens_per_minute` until its
+response arrives. A 429 with Retry-After pauses all workers, for up to a minute.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""A teacher behind an OpenAI-compatible endpoint: a vLLM server, a gateway, a commercial API."""
+"""A teacher behind an OpenAI-compatible endpoint: a vLLM server, a gateway, a commercial API.
+
+Every request has the prompt with `chat.system`, `max_tokens` and a seed. Other sampling parameters are sent only if
+the configuration sets them, and `chat.template_kwargs` never is. The stage's column `sent` records them. Prompts with
+tools are sent in OpenAI's format. Reasoning is read from the field `reasoning` or `reasoning_content`, or from the
+markers of `chat.thoughts` in the text.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,15 @@
-"""Structured outputs: decoding that can only produce one of some choices, a JSON schema's value, or a regex's match."""
+"""Structured outputs: decoding that can only produce one of some choices, a JSON schema's value, or a regex's match.
+
+vLLM uses its own support, and the transformers engine uses xgrammar. The dry run refuses what they would ignore, such
+as `uniqueItems`, `not`, `if` and a misspelt keyword. A response has its keys in the order of `properties`, so another
+order is another configuration. A reasoning trace that the chat template opens is closed at once.
+
+Every finished response is validated. `generate` marks an invalid one in its error column, and in a run or an
+evaluation its row fails. A run always recomputes the reference log-probabilities.
+
+A teacher's endpoint gets OpenAI's `response_format` for JSON, with `strict` if every key is required, and vLLM's
+`structured_outputs` otherwise. Its invalid responses are omitted.
+"""
 
 from __future__ import annotations
 

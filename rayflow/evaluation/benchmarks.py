@@ -1,4 +1,10 @@
-"""Accuracy of two models on a benchmark's questions, and their paired difference."""
+"""Accuracy of two models on a benchmark's questions, and their paired difference.
+
+summary.json has a `Comparison` under `benchmarks.NAME`, in which a failure of one model is a wrong answer. It adds
+`num_failed`, the questions that failed for both models; `num_contaminated`, the training rows that contain a
+question, or null if the training data is unknown; and `protocol`, which describes the dataset, prompt, decoding and
+verifier.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,10 @@ DIR/raters/rating.html   the page to send to raters; says nothing of systems, ru
 DIR/raters/tasks.csv     the same tasks for a crowd platform
 DIR/key.json             which response is whose; stays here
 DIR/report.html, summary.json, pairs.jsonl   once answers are imported
+
+Responses are anonymous, and shuffled in every task. A `task_id` contains a hash of the task's texts, so a file of
+another export is rejected. In tasks.csv, a text that starts with `=`, `+`, `-`, `@` or a tab gets an apostrophe in
+front, so that a spreadsheet does not evaluate it. rating.html has the exact texts.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""A plain function as a loss. Its parameters' names say what it reads; the others are its settings."""
+"""A plain function as a loss. Its parameters' names say what it reads; the others are its settings.
+
+Only the inputs that it names are computed. `sampler_logprobs` adds four bytes a token to the samples and no forward
+pass; stored samples without them are sampled again. With the unit `tokens`, every token of the global batch has the
+same weight.
+
+The function receives rejected responses if it reads `rewards`, `quantiles` or `pairs`. A function over pairs skips
+unpaired responses unless it reads `groups`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,13 @@
 """Load a PEFT adapter into a transformers model, so that every tensor is used and no layer keeps random values.
 
 The same code runs on the meta device, with the shapes from the safetensors header, to check an adapter in a dry run.
+
+The adapter may have been saved from the multimodal or the text-only class, from transformers 4, or under
+`torch.compile`, DDP or FSDP. Two tensors for one parameter are an error. Tensors for an image encoder that the loaded
+class lacks are skipped.
+
+`modules_to_save`, `trainable_token_indices` and saved embeddings are loaded. The embeddings are resized if the
+adapter contains every new row. An adapter without tokenizer files uses its base model's tokenizer.
 """
 
 from __future__ import annotations

@@ -1,6 +1,13 @@
 """Whether a checkpoint's tensors are the model's: none is missing, none is left unused, and all shapes match.
 
 transformers initializes a missing tensor at random and skips an unknown one, and only logs either.
+
+Tensors may be unused only if they do not affect the output on text: image and audio encoders with their projectors,
+multi-token prediction heads, a PPO value head, saved buffers, quantization scales of activations and of the KV cache,
+and a classifier's pretraining head and unused pooler.
+
+If config.json declares tied embeddings but the checkpoint has a different `lm_head`, that layer is used. vLLM would
+ignore it, so sampling with vLLM fails until `tie_word_embeddings` is false.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Encoder-decoder policies, such as T5 and BART. The encoder reads a prompt once for all its responses."""
+"""Encoder-decoder policies, such as T5 and BART. The encoder reads a prompt once for all its responses.
+
+The position limit of BART, or of LED's encoder, applies to prompt and response together. LED's decoder also limits
+`sample.max_tokens`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,10 @@
 """Quantized checkpoints: which are dequantized when they are loaded, and why the others are refused.
 
 Everything here is decided from config.json and the safetensors headers.
+
+FP8 may have a scale per block, row or tensor. Loading fails if an FP8 weight has no scale or is no multiple of the
+block size, and on quantized tensors that config.json does not declare. A model is saved in the training's dtype, with
+the tensor names of an unquantized checkpoint.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Tokens that a tokenizer has and the model's embeddings have no row for.
 
 Some released models have such tokens and never meet them (Gemma 3 1B's image placeholder, an added pad token).
+
+They are allowed only as special tokens that the chat template does not use. Data that contains one fails with an
+error that names it.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ Row in: the accepted indices, and the origin of each candidate. Row out: pairs i
 
 What the policy learns from is the difference of the two, so it may end up better than both.
 
+The side with fewer responses repeats them. A pair of equal texts is dropped.
+
 Source: delta learning, arXiv:2507.06187.
 """
 

@@ -1,6 +1,10 @@
 """What a run's stored training prompts have in common, which a request to its model must have too.
 
 `prompt_format.json` holds it next to the weights, as settings of `rayflow generate`.
+
+The file has the template, the system message, `max_tokens` and the known labels, and survives `rayflow merge` and
+`rayflow publish`. If the prompts came from a template alone, no other column reaches the model. A custom layout is
+code, so a model outside its run uses it only if `prompts.layout` is set.
 """
 
 from __future__ import annotations

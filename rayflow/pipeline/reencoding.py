@@ -2,6 +2,14 @@
 
 Only text passes between the two models. Thoughts lose the source's markers and get the policy's, and tool calls are
 written by the policy's chat template.
+
+The responses of an endpoint are re-encoded, and those of a local source whose tokenizer or chat template differs from
+the policy's. Reference log-probabilities are then always recomputed. `max_tokens` counts the source's tokens, and a
+truncated response gets no end-of-turn token. A policy without reasoning markers uses the first of `chat.thoughts` for
+a kept trace. If traces are dropped, so is a response that ended inside its trace.
+
+Another policy can reuse a teacher's stored stage only with the same tokenizer, chat template and `sample.thoughts`. A
+refresh sends a teacher only the new prompts, unless the teacher's settings change.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 Sampling and verifying are separate steps. So the samplers of all benchmarks can share the engine of an earlier step
 whatever their rewards are (see `pipeline.execute`).
+
+The stages are named `bench-NAME-...`, and belong to `--only evaluate`. The starting model generates on the engine
+that samples the training data, once for all rounds. The verifier does not see the prompt template. Decontamination
+uses all of a benchmark's questions, whatever its `limit`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,18 @@
 """A JSON client for rewards and judges that another process serves, with retries and a token from the environment.
 
 Trouble of the server is waited out and then stops the stage. Only trouble with one request fails a row.
+
+| the server | what happens |
+|---|---|
+| was never reachable, as with a mistyped URL | the stage stops after 5 retries, about 17 seconds |
+| goes down, times out, or returns 408, 409, 425, 502 to 504 or 520 to 530 | retried for `outage_s` |
+| returns 429 | retried for `rate_limit_s` |
+| returns 500, or 200 with an `error` or without JSON | 5 retries and a probe; if the probe fails, it is an outage |
+| returns 403 | a probe; if the probe fails, the stage stops |
+| returns 401, 402, `insufficient_quota`, a redirect, or 404 before any success | the stage stops at once |
+| returns 400, 413 or 422 | the row fails |
+
+A probe is a different request to the same server. If it succeeds, the server works, and the row fails.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Rows of `source: given`, grouped by prompt. A response is one episode with all its votes."""
+"""Rows of `source: given`, grouped by prompt. A response is one episode with all its votes.
+
+Rows are grouped in TMPDIR. A prompt keeps its first row's columns and its last 1,024 responses.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Which rows stay together when a dataset is split for evaluation or validation."""
+"""Which rows stay together when a dataset is split for evaluation or validation.
+
+The first user message decides a row's side, ignoring case and spacing. Greetings and few-shot turns that are common
+in a file's first 2,000 rows are skipped. `split_by` lets a column decide instead, also for validation.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The limits for data files, so that a damaged or hostile file is refused before it exhausts memory or time."""
+"""The limits for data files, so that a damaged or hostile file is refused before it exhausts memory or time.
+
+A file past a limit fails with an error that names the file and the row or line. Past `MAX_TEXT_CHARACTERS`, only that
+row fails. Nothing else limits the number of rows or the size of a file: a streamed row costs eight bytes of memory.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,19 @@
-"""A raw row's columns as `Prompt.metadata`: a JSON object for rewards, without what the record stores anyway."""
+"""A raw row's columns as `Prompt.metadata`: a JSON object for rewards, without what the record stores anyway.
+
+Columns keep their original names, and `Prompt.columns` parses them. The policy never sees them, and they are not part
+of the prompt id. A custom layout gets the same metadata, unless it sets `metadata` itself.
+`rayflow.sources.read.read_row(row)` reads one row the way a run does.
+
+| column | in the metadata |
+|---|---|
+| the prompt, messages, dataset responses | omitted, unless the text was rewritten or joined with another column |
+| the target's column, such as `answer` | kept in full; a list or an object is also a JSON string in `Prompt.target` |
+| lists, objects, nulls | unchanged; in CSV and spreadsheets, parsed as JSON or Python, except a gold answer |
+| numbers and booleans in CSV | strings, exactly as in the file; their values are in the object `__typed__` |
+| dates; durations; bytes | ISO 8601; seconds; text, or Base64 if not UTF-8 |
+| NaN; infinity; decimals | null; "inf"; a number, or a string if digits would be lost |
+| `__source__` | in a mix: the dataset's `task`, else its file name without extensions, or its Hub id |
+"""
 
 from __future__ import annotations
 

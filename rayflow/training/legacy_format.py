@@ -2,6 +2,9 @@
 
 transformers 4 ignores `rope_parameters` without a warning and takes its default RoPE base. It also fails on the
 tokenizer class `TokenizersBackend` and on a list in `extra_special_tokens`. Many serving and conversion tools use it.
+
+So config.json also has `rope_theta` and `rope_scaling`. To change RoPE afterwards, change both these and
+`rope_parameters`.
 """
 
 from __future__ import annotations

@@ -5,6 +5,21 @@ dtype. The configuration and the tokenizer are compared too.
 
 The saved model is loaded into main memory, where the trainer has loaded its own at the start. A GPU gets one layer at a
 time, so the check fits beside the training.
+
+If the model does not fit into main memory, a warning is logged and only the safetensors headers are checked.
+
+The outputs are those of three responses, truncated to 12 tokens. For n tokens, float32 allows 0.005 sqrt(n) nats plus
+0.1%, and bfloat16 0.25 sqrt(n) nats plus 3%. With a 4-bit base they are not compared, because the saved adapter is
+loaded on the unquantized model.
+
+| when it runs | after a failure |
+|---|---|
+| before the first step | the run stops |
+| at each candidate of `train.choose` | the run stops, keeps `candidates/step-N.rejected`, and can be resumed |
+| after the last step | the run keeps `model.rejected` and a checkpoint, from which running again saves |
+| in `rayflow merge` | nothing is written |
+
+The save before the first step uploads no weights, so it does not show whether a bucket has space for them.
 """
 
 from __future__ import annotations

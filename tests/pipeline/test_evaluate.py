@@ -284,6 +284,15 @@ def test_the_readmes_line_for_another_task_does_what_it_says(run, tmp_path):
     assert found["rewards"]["proxy"]["win_rate"]["num_prompts"] == 2 and found["kl"]["num_prompts"] == 2
 
 
+def test_the_manuals_line_for_two_runs_compares_their_models(run):
+    root = run[1].config.root
+    (line,) = [line for line in TEXT.splitlines() if "name=two-runs" in line]
+    given = [each.replace("runs/other", str(root)) for each in line.split() if "=" in each]
+    config = evaluation_config(root, given)
+    assert config.baseline.run == str(root)
+    assert summary_of(evaluated(config.model_dump(mode="json"))[0])["name"] == "two-runs"
+
+
 def test_a_run_that_cannot_be_evaluated_says_why(run, tmp_path):
     settings = {**run[0], "runs_dir": str(tmp_path)}
     for name, prompts in (

@@ -2,8 +2,6 @@
 
 import csv
 import json
-import re
-from pathlib import Path
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -18,6 +16,7 @@ from rayflow.sources import given
 from rayflow.sources.logs.pairs import rated_pairs
 from rayflow.sources.read import read
 from rayflow.sources.survey import survey
+from tests.readme import block
 from tests.sources.test_given import ASK, rated, rows_of, says
 
 HISTORY = [says("Hi", "user"), says("Hello!"), ASK]
@@ -245,9 +244,8 @@ EXPORTS = [
 
 @pytest.mark.parametrize("index", range(3))
 def test_the_mappings_of_the_page_read_their_exports(index, tmp_path):
-    page = Path(given.__file__).with_suffix(".md").read_text()
-    blocks = [block for block in re.findall(r"```yaml\n(.*?)```", page, re.S) if "columns:" in block]
-    settings, (row, reward) = yaml.safe_load(blocks[index])["prompts"]["train"], EXPORTS[index]
+    shown = block("yaml", ("response: data.reply", "reward: feedback.rating", "messages: traj")[index])
+    settings, (row, reward) = yaml.safe_load(shown)["prompts"]["train"], EXPORTS[index]
     del settings["path"]
     prompt = group_of(tmp_path, [row], **settings)
     assert (prompt.messages, prompt.target, rated(prompt)) == ((ASK,), None, [("a", reward)])

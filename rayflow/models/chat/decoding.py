@@ -1,4 +1,13 @@
-"""From generated token ids to the text of a response, the same for every engine."""
+"""From generated token ids to the text of a response, the same for every engine.
+
+Generation stops at the tokenizer's EOS, at every `eos_token_id` of the generation config, and at the template's end
+of turn. That is a token even if it is not EOS, or the token that opens the next turn (GLM), or a stop string if the
+vocabulary has no token for it. A trained model's generation_config.json lists these tokens.
+
+A response is the text that its tokens add to the prompt. Special tokens are kept, except BOS, EOS, padding and those
+that delimit the turn. A leading space is kept, also with SentencePiece, and `clean_up_tokenization_spaces` is
+ignored. An engine plugin gets all this from `ResponseDecoder`.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 Where the thoughts begin is decided by the prompt as the model reads it: a template may open them there, and the
 response then begins inside; it may open and close them, and there are none; or the model opens them itself.
+
+A response that ends inside its trace is not scored. Its reward is set below that of the prompt's worst answer, by
+`missing_eos_penalty` if that is set. Under a verifier it is 0 less that penalty.
 """
 
 from __future__ import annotations

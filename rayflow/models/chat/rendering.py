@@ -3,6 +3,15 @@
 Templates drop messages without an error: some read `content` only as a list of parts, and some skip roles that they do
 not know. So each sequence of roles is first rendered with placeholders. Placeholders, unlike real messages, are not
 affected by what a template may rightly change, such as surrounding whitespace or earlier reasoning.
+
+| the template | the remedy |
+|---|---|
+| reads `content` as a list of parts (SmolVLM, Idefics, LLaVA-NeXT) | one text part |
+| drops or rejects a `developer` message | it becomes `system` |
+| drops or rejects a `system` message (Gemma 2) | it and a blank line precede the next user message |
+| drops a tool result or earlier turns | they go into a user message; merged turns are labelled `role: text` |
+| renders the system message only if the last turn is the user's (Mistral) | training uses the prompt of sampling |
+| still drops a message, or more than half of its words | the row fails |
 """
 
 from __future__ import annotations

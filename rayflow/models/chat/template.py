@@ -8,6 +8,9 @@ boundary could merge, and the policy would be trained on a prompt that it never 
 In turns and in answers, what looks like a special token is text. A plain prompt may bring tokens of its own, as one
 does that a chat template has written; those of its answers then are tokens too. So are those by which a model tells
 its thoughts apart.
+
+A dataset response is trained only if the template renders it unchanged; a target that is only compared with need not
+be. A template that writes today's date, as Llama 3's does, always gets 26 July 2024.
 """
 
 from __future__ import annotations

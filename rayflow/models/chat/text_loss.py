@@ -1,4 +1,7 @@
-"""Finding text that a chat template or a tokenizer loses. Case, accents, whitespace and Unicode form may change."""
+"""Finding text that a chat template or a tokenizer loses. Case, accents, whitespace and Unicode form may change.
+
+A row fails if the vocabulary cannot represent more than a tenth of its prompt's letters and digits.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Loading a tokenizer so that it encodes what its files describe, with its chat template wherever that is stored."""
+"""Loading a tokenizer so that it encodes what its files describe, with its chat template wherever that is stored.
+
+Use `read_tokenizer` instead of `AutoTokenizer`. If `tokenizer_class` would drop whitespace, as `LlamaTokenizerFast`
+does on a byte-level vocabulary, tokenizer.json is loaded unchanged, and trained models are saved with that tokenizer.
+The template may be in chat_template.json or processor_config.json. Mistral's tekken.json is ignored.
+"""
 
 from __future__ import annotations
 

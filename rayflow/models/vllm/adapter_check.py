@@ -1,6 +1,11 @@
 """The check that a running vLLM engine applies its adapter. Imports no vllm.
 
 vLLM samples from the base model without a warning where it cannot place an adapter's weights.
+
+So the engine gives vLLM a temporary copy with the base checkpoint's module names where they differ. Before the first
+sample, every module must be applied, and the adapter must change the log-probabilities unless its B matrices are
+zero. `vllm serve --enable-lora` does neither: it ignores an adapter of Qwen3.5, refuses one of GLM-4, and applies
+only part of one for Gemma 4 with `attention_k_eq_v`.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ A judge's requests have the same loss: each criterion would compute the end of t
 them share a prefix up to the token at which they differ.
 
 The two hooks are not public in vLLM, whose version is pinned. tests/engines/test_vllm_scheduler.py fails if they move.
+
+Models with sliding windows or a recurrent state share only whole blocks. `sample.engine.extra: {scheduler_cls: null}`
+selects vLLM's own scheduler.
 """
 
 from __future__ import annotations

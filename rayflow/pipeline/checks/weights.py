@@ -1,4 +1,9 @@
-"""Checks that the checkpoints of pending stages will load, from their safetensors headers and the meta device."""
+"""Checks that the checkpoints of pending stages will load, from their safetensors headers and the meta device.
+
+Every run does this when it starts. The only weights downloaded are those of an adapter on the Hub. Workers that load
+a model with transformers repeat the checks, and only they check if the driver has no PyTorch or cannot reach the Hub.
+A model that only vLLM loads is not checked if it is quantized or has custom code.
+"""
 
 from __future__ import annotations
 

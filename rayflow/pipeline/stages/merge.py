@@ -1,4 +1,10 @@
-"""Merge: the candidates of several sources as one group. Rows in: `Candidates` of each source. Row out: the same."""
+"""Merge: the candidates of several sources as one group. Rows in: `Candidates` of each source. Row out: the same.
+
+The candidates are shuffled, so that no selection rule favors the first source. `origins` and `origin_models` name
+each one's source, and the model as its server named it. Tables and exports have them as `origin` and `origin_model`,
+or `origin_chosen` and `origin_rejected`. If groups differ in size, `select.beta: {ess: ..}` and `rayflow diagnose`
+use only the prompts with the most common size.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,10 @@
 
 One table for all layouts: `canonical` brings each row to the names that they read. A column that is in none of these
 lists and not empty is named to whoever starts the run. A source's `columns` gives another name a role.
+
+Next to a rejected response alone, the chosen one is `response` or the last assistant turn. Names such as `good` and
+`bad` are not guessed: they stop a job that reads responses, and the error proposes the `columns` setting.
+Multiple-choice options (`option_a`, ...) are no responses, and such rows are rejected.
 """
 
 from __future__ import annotations

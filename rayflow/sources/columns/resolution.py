@@ -1,4 +1,8 @@
-"""How one dataset is read. Its first rows decide that once, and a job stores the result next to the rows."""
+"""How one dataset is read. Its first rows decide that once, and a job stores the result next to the rows.
+
+The first 1,000 rows decide the layout, how winners are numbered, and which column of a log is the rating. The result
+is `columns.json` in the stage that holds the rows, and an interrupted stage resumes with it.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,9 @@
 | `2`, in a column that never says 0 | 1 and 2 | the second |
 | `1`, in a column that also says 0 | 1 and 2 | the second, counted from 0 |
 | `2`, in a column that also says 7 | 1 and 2 | nothing that can be told: refused |
+
+The first 1,000 rows decide whether numbers count from 0. A sentence such as "B is better" is rejected. So is a
+`label` column that is always 1, which is as ambiguous as a rating scale.
 """
 
 from __future__ import annotations

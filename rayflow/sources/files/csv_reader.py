@@ -2,6 +2,9 @@
 
 The parser is strict. Otherwise a stray quote at the beginning of a cell would silently swallow every row up to the next
 quote.
+
+A cell that begins with a quote must end with one, and the quotes inside it are doubled, as spreadsheets and pandas
+write them. Any other quoting is an error that names the line. A title line and empty rows are skipped.
 """
 
 from __future__ import annotations

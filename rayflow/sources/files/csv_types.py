@@ -1,4 +1,8 @@
-"""The columns of a CSV file that hold numbers or booleans, as `datasets` reads them."""
+"""The columns of a CSV file that hold numbers or booleans, as `datasets` reads them.
+
+The first 10,000 lines, or 4 MiB, decide a column's type. A column with a cell such as `007` or `3,5` stays text. In a
+typed column, `NA`, `NaN` and `null` are None, and a later cell of another type stays text.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,12 @@
-"""A Delta table as data. Its directory also holds deleted rows, so one version is copied to a Parquet file."""
+"""A Delta table as data. Its directory also holds deleted rows, so one version is copied to a Parquet file.
+
+The copy is in TMPDIR. A job keeps the version of its first start, and a refresh takes the latest every night. A
+partition can be read alone. The table's log decides which rows and partitions exist, so a delete is a correction of
+that day, and a compaction is none.
+
+Rows come in the order in which their files were written. A table with column mapping by id is sorted by its columns,
+in memory.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ What a data set's card says of its configurations and splits counts, and else th
 that only a script can build, the hub's own copy in Parquet is taken.
 
 `datasets` cannot resolve the files instead: offline, it finds only what it has itself converted to Arrow.
+
+A dataset is downloaded once, and its commit is part of the run's fingerprint. Offline, the cached copy is used.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A file is known by its name's ending, and one with another ending by how it begins. Rows stream; only a spreadsheet, and
 JSON that is one object, are held whole.
+
+A JSON file is an array of rows, an object of columns, or an object that contains the rows. Parquet and Arrow files
+inside an archive are copied to TMPDIR while they are read.
 """
 
 from __future__ import annotations

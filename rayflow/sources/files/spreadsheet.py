@@ -1,4 +1,9 @@
-"""The rows of a spreadsheet, with the cells that Excel shows."""
+"""The rows of a spreadsheet, with the cells that Excel shows.
+
+A cell that is merged over several rows belongs to each. A hidden sheet is read only if `split` names it. In .xlsx,
+prompts and answers get a number in its format, such as `00123`, `15%` or `$1,200.00`, while a reward gets the number.
+Dates are written as `2026-01-31`. A row whose answer is an error such as `#N/A` is dropped with that reason.
+"""
 
 from __future__ import annotations
 

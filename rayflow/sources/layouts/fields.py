@@ -1,6 +1,11 @@
 """Checked values out of a raw row, and the `Example` that they make. Shared by all layouts.
 
 What rayflow exports as pairs has the keys that `preference` reads, so that its own layouts read them back.
+
+Rows of `trl`, `ultrafeedback`, `groups` and `ranked` may also have a `target`, which the loss `slic` can use for its
+regularization. A response whose finish reason is `length` is trained without EOS. The columns are
+`finish_reason_chosen` and `finish_reason_rejected` in `trl` and `ultrafeedback`, and `finish_reasons` in `groups` and
+`ranked`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,16 @@
-"""A log's row to its prompt, with the rated episodes in the metadata."""
+"""A log's row to its prompt, with the rated episodes in the metadata.
+
+- Messages, content blocks and chat completions are unwrapped. Other JSON in a CSV cell may be the model's own output,
+  so it is trained as it is, with a warning, unless `columns.response` has a path into it.
+- A call without a response is skipped. If a log has only `messages`, a failed call ends with a user's message, and so
+  does a conversation that closes with "thanks". `assistant_turns: last` skips both.
+- NeMo Gym's token ids are trained unchanged. They must be the policy's, and each call must continue the previous
+  call. A rollout with `mask_sample` is skipped.
+- Reasoning traces stay, also in earlier turns, if the policy's template has their markers. `sample.thoughts`
+  overrides that.
+- A response with a finish reason such as `length` gets no EOS.
+- A broken tool call in text stays text. In `tool_calls`, it fails the row.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,10 @@ Each master therefore starts at a random point of the interval that is rounded t
 then stochastic rounding with thresholds that are drawn once: a master that has moved a tenth of the way to the next
 number is there with probability 0.1. It costs nothing in a step, and the weights of the forward pass are the ones
 that are saved. Rounding stochastically only when saving would add updates that the loss has never seen.
+
+The offsets depend only on the starting weights and the kind of device, not on the number of workers. At the same
+small learning rate, `stochastic` moves the policy farther than `nearest`, as float32 does. So use `train.rounding:
+nearest` to reproduce a recipe whose rate was tuned with DeepSpeed in bfloat16.
 """
 
 from __future__ import annotations

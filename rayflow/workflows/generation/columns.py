@@ -1,4 +1,8 @@
-"""The input's own columns, with the names and types that pandas and Arrow give them."""
+"""The input's own columns, with the names and types that pandas and Arrow give them.
+
+Parquet output keeps the types and the pandas index of a Parquet or Arrow table, and the columns of partition
+directories. A CSV's numbers and booleans get those types in the other formats.
+"""
 
 from __future__ import annotations
 

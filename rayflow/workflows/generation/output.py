@@ -1,4 +1,15 @@
-"""A generation's file: every row of the table in its order, with its responses or the reason why it has none."""
+"""A generation's file: every row of the table in its order, with its responses or the reason why it has none.
+
+A row of empty cells keeps its place, and a blank line is no row. A repeated prompt is computed once. The counts by
+reason are printed and written to summary.json, and the job fails if no row has a response.
+
+| the error begins with | the response |
+|---|---|
+| `not a known label` | is not spelled exactly like a trained label |
+| `not the trained JSON` | is no JSON of the trained type, has an unknown key, or lacks one that all answers had |
+| `empty response`, `truncated at max_tokens` | is what the model wrote |
+| any other reason, such as `empty prompt` | is null |
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Rows to an Excel workbook, one row in memory at a time."""
+"""Rows to an Excel workbook, one row in memory at a time.
+
+It gets the values and number formats of one sheet, and text is always text. It holds 1,048,575 rows, and 32,767
+characters in a cell.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Rows to CSV, JSON Lines, Parquet or a workbook, a batch at a time."""
+"""Rows to CSV, JSON Lines, Parquet or a workbook, a batch at a time.
+
+In CSV, a response that a spreadsheet would run as a formula gets a leading apostrophe.
+"""
 
 from __future__ import annotations
 
