@@ -284,12 +284,13 @@ def test_the_readmes_line_for_another_task_does_what_it_says(run, tmp_path):
     assert found["rewards"]["proxy"]["win_rate"]["num_prompts"] == 2 and found["kl"]["num_prompts"] == 2
 
 
-def test_the_manuals_line_for_two_runs_compares_their_models(run):
+def test_the_manuals_line_for_two_runs_compares_their_models(run, tmp_path):
     root = run[1].config.root
+    other = str(shutil.copytree(root, tmp_path / "other"))
     (line,) = [line for line in TEXT.splitlines() if "name=two-runs" in line]
-    given = [each.replace("runs/other", str(root)) for each in line.split() if "=" in each]
+    given = [each.replace("runs/other", other) for each in line.split() if "=" in each]
     config = evaluation_config(root, given)
-    assert config.baseline.run == str(root)
+    assert config.baseline.run == other
     assert summary_of(evaluated(config.model_dump(mode="json"))[0])["name"] == "two-runs"
 
 
