@@ -17,7 +17,7 @@ CONFIGS = ROOT / "jobs" / "configs"
 KINDS = (
     "quickstart.yaml",
     "refresh.yaml",
-    "evaluate/quickstart.yaml",
+    "evaluate/sentiment.yaml",
     "study/proxy.yaml",
     "methods/rso.yaml",
 )

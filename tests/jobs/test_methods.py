@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from rayflow.config import RunConfig, load_config, schema_of
+from rayflow.config import RunConfig, load_config
 from rayflow.pipeline.plan import Plan
 from rayflow.plans.run import build_run_plan
 from rayflow.plans.stored import open_plan
@@ -87,7 +87,6 @@ EXPECTED = {
     "r-dpo": Method(K, K // 2, "r_dpo", reference=True),
     "raft": Method(1, 0, "cross_entropy", reference=False),
     "raft-tournament": Method(1, 0, "cross_entropy", reference=False),
-    "recommended": Method(K, K // 2, "sft_dpo", reference=True),
     "rest": Method(above, 0, "cross_entropy", reference=False),
     "rest-global": Method(above, 0, "cross_entropy", reference=False),
     "right-wrong": Method(N, clearly_worse, "sigmoid_norm", reference=True),
@@ -179,27 +178,10 @@ def test_every_method_has_its_row() -> None:
     assert set(EXPECTED) == {path.stem for path in METHODS}
 
 
-@pytest.mark.parametrize(
-    ("former", "current", "own"),
-    [
-        ("methods/recommended", "methods/rso-sft-dpo", ["name=recommended"]),
-        ("quickstart", "sentiment", ["name=quickstart"]),
-        (
-            "evaluate/quickstart",
-            "evaluate/sentiment",
-            ["name=quickstart-judged", "policy.run=runs/quickstart"],
-        ),
-    ],
-)
-def test_a_files_former_name_gives_the_same_job_in_its_former_directory(former, current, own):
-    former, current = (ROOT / "jobs" / "configs" / f"{name}.yaml" for name in (former, current))
-    assert load_config(former, [], schema_of(former)) == load_config(current, own, schema_of(current))
-
-
 def test_the_manual_lists_every_method() -> None:
     page = GUIDES[ROOT / "rayflow/docs/choose-a-method.md"]
     table = page.partition("| family | files |")[2].partition("\n\n")[0]
-    assert set(re.findall("`(.+?)`", table)) == set(EXPECTED) - {"recommended"}
+    assert set(re.findall("`(.+?)`", table)) == set(EXPECTED)
 
 
 # Responses per prompt that the paper's own recipe decodes (RSO, arXiv:2309.06657, Table 7, and RS-DPO, section 4).

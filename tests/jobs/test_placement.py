@@ -40,7 +40,6 @@ MADE_BEFORE = {
     # The tiny tokenizer takes three times the real one's tokens, so the prompts exceed the context.
     "configs/tool-calls": ("model={calling_model}", "max_failed_fraction=1"),
     "methods/delta": ("sample.model={model}", "sample.weaker_model={model}"),
-    "evaluate/quickstart": ("policy={model}", "side_by_side.judge.model={model}"),
     "evaluate/sentiment": ("policy={model}", "side_by_side.judge.model={model}"),
     "study/evaluation": ("policy={model}", "rewards.proxy.model={classifier}"),
     "losses/evaluation": ("policy={model}",),

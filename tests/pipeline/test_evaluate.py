@@ -451,9 +451,9 @@ def test_a_word_that_is_a_runs_folder_names_the_run(tmp_path, tiny_model) -> Non
         assert EvaluateConfig.model_validate({**settings, "baseline": word}).baseline.kind == "model"
 
 
-def test_the_two_ways_to_evaluate_the_quickstart_write_to_different_folders(tmp_path) -> None:
-    folder = tmp_path / "runs" / "quickstart"
+def test_the_two_ways_to_evaluate_the_sentiment_job_write_to_different_folders(tmp_path) -> None:
+    folder = tmp_path / "runs" / "sentiment"
     folder.mkdir(parents=True)
-    (folder / "config.yaml").write_text(load_config(ROOT / "jobs/configs/quickstart.yaml").to_yaml())
-    by_file = load_config(ROOT / "jobs/configs/evaluate/quickstart.yaml", None, EvaluateConfig)
-    assert evaluation_config(folder, []).name == "quickstart-evaluation" != by_file.name
+    (folder / "config.yaml").write_text(load_config(ROOT / "jobs/configs/sentiment.yaml").to_yaml())
+    by_file = load_config(ROOT / "jobs/configs/evaluate/sentiment.yaml", None, EvaluateConfig)
+    assert evaluation_config(folder, []).name == "sentiment-evaluation" != by_file.name
