@@ -12,7 +12,7 @@ NUM_TRAIN, NUM_TEST = 512, 100
 
 
 def gold(prompt: str, response: str) -> float:
-    """The reward of rayflow/docs/train-on-a-reward.md: a title's form and two words of the message, without copying or length."""
+    """The reward guide's reward: a title's form and two words of the message, without copying or length."""
     message = re.findall(r"[a-z]+", prompt.split("Message:")[-1].lower())
     words = re.findall(r"[a-z]+", response.lower())
     is_title = re.fullmatch(r'Title: ".+"', response.strip()) is not None
