@@ -556,7 +556,8 @@ class RunConfig(JobConfig):
         score: whether sampled candidates are scored: "needed", only where selection, pairing or the loss
             reads their rewards; or "always", for the report and for choosing beta later.
         select: which candidates are accepted, with `source: sampled`. If unset, `rejection` (RSO). With a verifier, it
-            is `all` for a pairwise loss, and the best 4 correct responses for SFT. Without a reward, it is `all`.
+            is `all` for a pairwise loss, and the best 4 correct responses for SFT. With the recipe's loss, or without
+            a reward, it is `all`.
         pair: how accepted responses are paired, with `source: sampled`. If unset, `first_round`, or `right_wrong` with
             a verifier, or `none` if the loss uses no pairs.
         max_failed_fraction: a stage stops if more than this fraction of its rows fail.
