@@ -13,6 +13,7 @@ from typer.testing import CliRunner
 
 from rayflow.cli.app import app
 from rayflow.errors import ConfigError
+from rayflow.pipeline import residency
 from rayflow.runtime import doctor, nvidia
 from tests.readme import ROOT
 
@@ -31,7 +32,7 @@ def machine(tmp_path, monkeypatch):
 
     for module in ("quickstart", "pipeline.stages.sample", "runtime.doctor"):
         monkeypatch.setattr(f"rayflow.{module}.is_installed", lambda name: name == "vllm")
-    for module in (nvidia, doctor):
+    for module in (nvidia, doctor, residency):
         monkeypatch.setattr(module, "find_driver", lambda: nvidia.Driver(gpu.driver, (gpu.name,)))
     monkeypatch.setattr("torch.version.cuda", "13.0")
     monkeypatch.setattr("torch.cuda.device_count", lambda: 1)  # NVML answers under any driver

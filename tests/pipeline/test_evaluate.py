@@ -314,7 +314,7 @@ def test_a_run_that_cannot_be_evaluated_says_why(run, tmp_path):
 
 
 def test_the_ready_configuration_is_whole():
-    config = load_config(ROOT / "jobs" / "configs" / "evaluate" / "quickstart.yaml", schema=EvaluateConfig)
+    config = load_config(ROOT / "jobs" / "configs" / "evaluate" / "sentiment.yaml", schema=EvaluateConfig)
     assert config.kl is not None and config.side_by_side.judge.kind == "engine"
     load_template(config.side_by_side.template)
 
