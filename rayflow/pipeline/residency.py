@@ -72,9 +72,9 @@ def runners(config: RunConfig, steps: Steps, dry_run: bool = False) -> Iterator[
             yield lambda each: RayRunner(each.compute, each.root / "logs", pools)
 
 
-def with_executor(config: RunConfig, steps: Steps) -> RunConfig:
+def with_executor(config: RunConfig, steps_of: Callable[[RunConfig], Steps]) -> RunConfig:
     """The configuration whose `compute.runner` names the executor. The checks and estimates read it there."""
-    if config.compute.has_runner or not runs_in_one_process(config, _with_inner_steps(steps)):
+    if config.compute.has_runner or not runs_in_one_process(config, _with_inner_steps(steps_of(config))):
         return config
     return config.model_copy(update={"compute": config.compute.in_one_process()})
 

@@ -80,7 +80,7 @@ def run(
             ask_cluster(config.compute)
         config = _checked_settings(config)
         if config.rounds.num == 1:
-            config = with_executor(config, _steps(_plan_of_run(config), command))
+            config = with_executor(config, lambda each: _steps(_plan_of_run(each), command))
             plan = _plan_of_run(config)
             with runners(config, _steps(plan, command), dry_run) as runner:
                 announcement.describe = carry_out(plan, command, partial(_report, is_gated=is_gated), runner)

@@ -48,7 +48,7 @@ from rayflow.training.search import DIVERGED
 
 def run_rounds(config: RunConfig, command: Command) -> None:
     """Check all rounds, and run them. The command's `only` and `until` apply to the next unfinished round."""
-    config = with_executor(config, _steps(JobDir(config).checked_plans()))
+    config = with_executor(config, lambda each: _steps(JobDir(each).checked_plans()))
     job = JobDir(config, command.force)
     first, *later = plans = job.checked_plans()
     wanted = command.stages(first)

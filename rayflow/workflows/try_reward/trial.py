@@ -24,7 +24,7 @@ from rayflow.pipeline.checks.trial import RewardTrial, reward_for
 from rayflow.pipeline.checks.trial_progress import Progress
 from rayflow.pipeline.stages.prompts import no_prompts
 from rayflow.rewards.base import close_reward, reward_needs
-from rayflow.rewards.rule import tokenize_with
+from rayflow.rewards.rule import RuleReward, tokenize_with
 from rayflow.sources.read import DROPPED, read
 from rayflow.workflows.try_reward import probes
 from rayflow.workflows.try_reward.probes import GOLD, TRUNCATED
@@ -151,7 +151,7 @@ def _run_trial(subject: Subject, limit: int, num_candidates: int) -> Trial:
         )
     prompts, unreadable = _first_rows(subject, limit)
     trial = Trial(subject.reward.kind, subject.source.name, len(prompts), num_candidates, unreadable)
-    if subject.reward.kind == "rule":
+    if isinstance(subject.reward, RuleReward.Config):
         trial.function = subject.reward.function
     start = time.monotonic()
     reward.setup()
