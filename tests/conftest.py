@@ -134,14 +134,14 @@ def tiny_model(tmp_path_factory: pytest.TempPathFactory) -> str:
     return str(folder)
 
 
-def build_tiny_model(folder: Path, seed: int = 0) -> None:
+def build_tiny_model(folder: Path, seed: int = 0, tokenizer=None) -> None:
     """Write the model of `tiny_model` to `folder`; another `seed` gives other weights, the same tokenizer."""
     import torch
     from transformers import LlamaConfig, LlamaForCausalLM
 
-    tokenizer = tiny_tokenizer()
+    tokenizer = tokenizer or tiny_tokenizer()
     config = LlamaConfig(
-        vocab_size=320,  # a round number above the tokenizer's size
+        vocab_size=(len(tokenizer) // 64 + 1) * 64,  # a round number above the tokenizer's size
         hidden_size=64,
         intermediate_size=128,
         num_hidden_layers=2,
@@ -160,7 +160,7 @@ def build_tiny_model(folder: Path, seed: int = 0) -> None:
     tokenizer.save_pretrained(folder)
 
 
-def tiny_tokenizer():
+def tiny_tokenizer(corpus=_CORPUS, vocab_size=300):
     """Byte-level BPE over a few words, with BOS, EOS and PAD of their own and a chat template."""
     from tokenizers import Tokenizer, decoders, models, pre_tokenizers, trainers
     from transformers import PreTrainedTokenizerFast
@@ -169,12 +169,12 @@ def tiny_tokenizer():
     tokenizer.pre_tokenizer = pre_tokenizers.ByteLevel(add_prefix_space=False)
     tokenizer.decoder = decoders.ByteLevel()
     trainer = trainers.BpeTrainer(
-        vocab_size=300,
+        vocab_size=vocab_size,
         special_tokens=["<|pad|>", "<|im_start|>", "<|im_end|>"],
         initial_alphabet=pre_tokenizers.ByteLevel.alphabet(),
         show_progress=False,
     )
-    tokenizer.train_from_iterator(_CORPUS, trainer)
+    tokenizer.train_from_iterator(corpus, trainer)
     fast = PreTrainedTokenizerFast(
         tokenizer_object=tokenizer,
         bos_token="<|im_start|>",

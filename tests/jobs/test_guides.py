@@ -1,5 +1,6 @@
 """Each guide's own files and commands, in an empty directory, with a tiny model."""
 
+import contextlib
 import csv
 import json
 import os
@@ -15,6 +16,7 @@ import yaml
 from rayflow import demo_tickets
 from rayflow.results.reward_job import stored_rows
 from rayflow.rounds.history import read_history
+from tests.conftest import build_tiny_model, tiny_tokenizer
 from tests.readme import GUIDES, ROOT
 
 
@@ -47,18 +49,18 @@ def follow(tmp_path, monkeypatch, tiny_model):
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
 
-    def execute(line, sft):
+    def execute(line, model, sft):
         if line.startswith("mkdir "):
             subprocess.run(line, shell=True, check=True)
             monkeypatch.chdir(line.split()[1])
             return
         for path in Path().glob("*.yaml"):
-            shrink(path, tiny_model, sft)
+            shrink(path, model, sft)
         done = subprocess.run(shlex.split(line, comments=True), capture_output=True, text=True, timeout=600)
         print(line, done.stdout, done.stderr, sep="\n")
         assert done.returncode == (1 if "# fails" in line else 3 if "# held back" in line else 0)
 
-    def follow(name, skipped=(), **sft):
+    def follow(name, skipped=(), model=tiny_model, **sft):
         page = GUIDES[ROOT / (name if name.endswith(".md") else f"rayflow/docs/{name}.md")]
         # An `sh` block installs rayflow, or never ends.
         for kind, text in re.findall(r"```(\w+)\n(.*?)```", page, re.DOTALL):
@@ -67,7 +69,7 @@ def follow(tmp_path, monkeypatch, tiny_model):
             if kind in ("python", "yaml"):
                 Path(text.split()[1]).write_text(text)
             for line in text.splitlines() if kind == "bash" else ():
-                execute(line, sft)
+                execute(line, model, sft)
 
     return follow
 
@@ -130,10 +132,14 @@ def test_from_ratings_to_a_retrained_reward(follow, capsys):
 
 
 @pytest.mark.slow
-def test_a_week_of_nights(follow):
-    follow(
-        "run-a-week-of-nights", num_epochs=60, learning_rate=1e-3
-    )  # a gain of one team in six needs an accurate model
+def test_a_week_of_nights(follow, tmp_path_factory):
+    # A gain of one team in six needs an accurate model. From single letters, the tiny one gets only 77% right.
+    folder = tmp_path_factory.mktemp("words")
+    with contextlib.chdir(folder):
+        demo_tickets.main()
+    texts = [cell for path in sorted(folder.rglob("*.csv")) for row in rows_of(path) for cell in row.values()]
+    build_tiny_model(folder / "model", tokenizer=tiny_tokenizer(texts, vocab_size=1000))
+    follow("run-a-week-of-nights", model=str(folder / "model"), num_epochs=30, learning_rate=1e-3)
     causes = [line.split()[-1] for line in Path("deployed.txt").read_text().splitlines()]
     assert causes == ["gate", "gate", "rollback", "hand"]
     assert "Returns" in {row["response"] for row in rows_of("nightly.csv")}
