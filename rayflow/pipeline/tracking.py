@@ -43,7 +43,8 @@ _SECTIONS = (
     "second_opinions",
     "drift",
 )
-_FILES = ("config.yaml", "summary.json", "report.html")
+_FILES = ("config.yaml",)
+"""The report and the summary can quote prompts, so a tracker gets only their numbers."""
 RETRY_S = 300.0
 """How long a tracker that has failed is left alone: each attempt may block a training step until it times out."""
 _MAX_PENDING = 10_000

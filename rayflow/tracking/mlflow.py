@@ -26,10 +26,10 @@ _REQUEST_DEFAULTS = {"MLFLOW_HTTP_REQUEST_MAX_RETRIES": "1", "MLFLOW_HTTP_REQUES
 
 
 class Mlflow:
-    """Metrics by step, the configuration as parameters, report and configuration as files."""
+    """Metrics by step, the configuration as parameters and as a file."""
 
     class Config(KindOptions):
-        """Logs the run to MLflow, and uploads its configuration, summary and report, which quotes prompts.
+        """Logs the run to MLflow, and uploads its configuration.
 
         Attributes:
             uri: the tracking server or store. If unset, MLFLOW_TRACKING_URI, or MLflow's default. It is stored with

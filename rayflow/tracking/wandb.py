@@ -13,12 +13,12 @@ from rayflow.tracking.base import TrackedRun
 
 
 class Wandb:
-    """Metrics by step, the configuration, the summary's numbers, and report and configuration as files."""
+    """Metrics by step, the configuration, the summary's numbers, and the configuration as a file."""
 
     class Config(KindOptions):
         """Logs the run to Weights & Biases. The API key comes from `wandb login` or WANDB_API_KEY.
 
-        The configuration, the summary and the report, which quotes prompts, are uploaded too.
+        The configuration is uploaded too.
 
         Attributes:
             project: the W&B project that the run belongs to.

@@ -146,7 +146,7 @@ def test_wandb_gets_every_step_the_summary_and_the_files(
     assert list(run.history) == [1, 2, 3] and "loss" in run.history[1] and run.finished
     rate = read_json(config.root / "summary.json")["evaluation"]["win_rate"]
     assert run.summary["summary/evaluation.win_rate"] == rate
-    assert set(run.files) == {"config.yaml", "summary.json", "report.html"}
+    assert set(run.files) == {"config.yaml"}
 
 
 def test_trackio_gets_every_step_and_the_summary(settings: dict, monkeypatch: pytest.MonkeyPatch) -> None:

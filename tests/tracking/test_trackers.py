@@ -131,7 +131,7 @@ def test_mlflow_gets_parameters_steps_summary_and_files(
     history = client.get_metric_history(run.info.run_id, "loss")
     assert [point.step for point in history] == [1, 2, 3]
     files = {each.path for each in client.list_artifacts(run.info.run_id)}
-    assert files == {"config.yaml", "summary.json", "report.html"}
+    assert files == {"config.yaml"}
 
 
 class Memory:
