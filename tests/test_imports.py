@@ -29,6 +29,7 @@ LAYERS: tuple[set[str], ...] = (
     {"demo_model", "demo_tickets"},
     {"endpoints"},
     {"engines"},
+    {"environments"},
     {"judges"},
     {"rewards"},
     PLUG_INS - {"engines", "judges", "rewards"},

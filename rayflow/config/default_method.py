@@ -29,7 +29,16 @@ from rayflow.training.options import TrainOptions
 NUM_IMITATED = 4
 """Right answers per prompt that are imitated by default: with all of them, easy prompts would outweigh hard ones."""
 
+EPISODE_TOKENS = 1024
 _REWARD: TypeAdapter[KindOptions | None] = TypeAdapter(RewardOptions)
+
+
+def with_episode_defaults(data: dict[str, Any]) -> dict[str, Any]:
+    """The settings of a run with an environment: room for several turns, and the environment's own reward."""
+    environment, sample = data["environment"], data.get("sample") or {}
+    if isinstance(environment, dict) and environment.get("factory"):
+        data = {"reward": "environment"} | data
+    return data | {"sample": {"max_tokens": EPISODE_TOKENS} | sample} if isinstance(sample, dict) else data
 
 
 def default_method(data: dict[str, Any]) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from rayflow.config.run import (
 )
 from rayflow.core.options import EngineOptions, JudgeOptions, MemberOptions, Options
 from rayflow.engines.base import SamplingOptions
+from rayflow.environments.options import EnvironmentOptions, check_sampling
 from rayflow.evaluation.side_by_side import Reading
 from rayflow.judges.base import JudgeSampling
 from rayflow.models.chat.template import ChatOptions
@@ -195,6 +196,7 @@ class EvaluateConfig(JobConfig):
             cross-task evaluation. If unset, only the benchmarks run.
         benchmarks: benchmarks for the policy and the baseline. If the baseline is not a model, the SFT policy takes
             its place.
+        environment: the tools that the policy may call. With it, every sampled response is an episode.
         rewards: rewards by name, such as `proxy` and `gold`. The first one gives the headline result.
         kl: the KL divergence from the SFT policy. If unset, it is measured whenever the policy is a model and there
             are prompts. Set null to skip it.
@@ -209,6 +211,7 @@ class EvaluateConfig(JobConfig):
     benchmarks: Benchmarks = ()
     sample: DrawOptions = DrawOptions()
     chat: ChatOptions = ChatOptions()
+    environment: EnvironmentOptions | None = None
     rewards: dict[str, MemberOptions] = {}
     kl: DivergenceOptions | None = None
     side_by_side: SideBySideOptions | None = None
@@ -255,6 +258,7 @@ class EvaluateConfig(JobConfig):
         if self.policy == self.baseline:
             raise ValueError("policy and baseline are the same")
         check_room("sample", self.sample.engine, self.sample.max_tokens)
+        check_sampling(self.environment, self.sample)
         self._check_items()
         self._check_gpus()
         return self

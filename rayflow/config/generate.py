@@ -9,6 +9,7 @@ from pydantic import Field, field_validator, model_validator
 from rayflow.config.run import ComputeOptions, JobConfig, check_engine, check_room
 from rayflow.core.options import EngineOptions, RewardOptions
 from rayflow.engines.base import SamplingOptions, is_endpoint
+from rayflow.environments.options import EnvironmentOptions, check_sampling
 from rayflow.evaluation.answer_format import AnswerFormat
 from rayflow.models.chat.template import ChatOptions
 from rayflow.sources.options import PromptSource
@@ -38,6 +39,7 @@ class GenerateConfig(JobConfig):
         prompts: the table.
         output: the file to write, on disk or in a bucket: .csv, .jsonl, .parquet or .xlsx.
         column: the name of the added column, and the prefix of the other added columns.
+        environment: the tools that the model may call. The response is then its final answer.
         best: keep only the candidate with the highest reward.
         confidence: add each response's probability under the model, from 0 to 1.
         expect: the valid responses. A trained model brings its own; null accepts any response that is not empty.
@@ -50,6 +52,7 @@ class GenerateConfig(JobConfig):
     column: str = Field(default="response", min_length=1)
     sample: DecodingOptions = DecodingOptions()
     chat: ChatOptions = ChatOptions()
+    environment: EnvironmentOptions | None = None
     best: bool = False
     confidence: bool = False
     expect: AnswerFormat | None = None
@@ -78,6 +81,7 @@ class GenerateConfig(JobConfig):
                 raise ValueError(f"every row of one table gets a response: remove prompts.{name}")
         if is_endpoint(sample.engine):
             raise ValueError("sample.engine must be a local engine, such as vllm")
+        check_sampling(self.environment, sample)
         check_room("sample", sample.engine, sample.max_tokens)
         check_engine("sample.engine", sample.engine, "compute.sample", self.compute.sample)
         return self

@@ -19,7 +19,7 @@ from pydantic import (
 )
 
 from rayflow.config.benchmarks import Benchmarks
-from rayflow.config.default_method import default_method, given_method
+from rayflow.config.default_method import default_method, given_method, with_episode_defaults
 from rayflow.config.interpret import settings_yaml
 from rayflow.config.sample import SampleOptions
 from rayflow.core.options import (
@@ -37,6 +37,7 @@ from rayflow.core.options import (
 )
 from rayflow.endpoints.options import Budget
 from rayflow.engines.base import SamplingOptions, engine_needs, engine_within, is_endpoint
+from rayflow.environments.options import EnvironmentOptions, check_sampling
 from rayflow.errors import ConfigError
 from rayflow.losses.base import needs
 from rayflow.models.chat.template import ChatOptions
@@ -553,6 +554,7 @@ class RunConfig(JobConfig):
             uses the dataset's responses and preferences. "targets" is supervised fine-tuning on its reference answers.
         reward: scores the responses. It is required to sample from the policy and to evaluate, and for a loss that
             reads rewards if the dataset has no scores. Responses of other models can be trained on without it.
+        environment: the tools that the policy may call. With it, every sampled response is an episode.
         score: whether sampled candidates are scored: "needed", only where selection, pairing or the loss
             reads their rewards; or "always", for the report and for choosing beta later.
         select: which candidates are accepted, with `source: sampled`. If unset, `rejection` (RSO). With a verifier, it
@@ -571,6 +573,7 @@ class RunConfig(JobConfig):
     reward: RewardOptions = Field(default=None, validate_default=True)
     score: Literal["needed", "always"] = "needed"
     chat: ChatOptions = ChatOptions()
+    environment: EnvironmentOptions | None = None
     select: SelectionOptions = None
     pair: PairingOptions = None
     pair_limits: PairLimits = PairLimits()
@@ -585,6 +588,8 @@ class RunConfig(JobConfig):
     @classmethod
     def _defaults_of_source(cls, data: Any) -> Any:
         """The default selection and pairing, where responses are sampled."""
+        if isinstance(data, dict) and data.get("environment"):
+            data = with_episode_defaults(data)
         if isinstance(data, dict) and data.get("source", "sampled") == "sampled":
             return data | default_method(data)
         if isinstance(data, dict) and data.get("source") == "given":
@@ -630,6 +635,13 @@ class RunConfig(JobConfig):
             self._check_sampler_is_reference()
         if self.loss_reads_sampler:
             self._check_sampler_has_tokens()
+        check_sampling(self.environment, self.sample)
+        if self.environment and (self.sample.resolved_sources or self.sample.weaker_model):
+            raise ValueError(
+                "episodes are trained on their sampled tokens, so the policy must sample them on a local engine: "
+                "remove sample.sources, sample.weaker_model or the endpoint. Another model's episodes are logs for "
+                "source: given"
+            )
         self._check_rounds()
         self._check_engines()
         check_engine_within("reward", self.reward, "compute.score", self.compute.score)

@@ -27,6 +27,7 @@ FAMILIES: dict[str, dict[str, str]] = {
         "classifier": "rayflow.rewards.classifier.reward:ClassifierReward",
         "ranker": "rayflow.rewards.ranker:RankerReward",
         "rule": "rayflow.rewards.rule:RuleReward",
+        "environment": "rayflow.rewards.environment:EnvironmentReward",
         "http": "rayflow.rewards.http:HttpReward",
         "ensemble": "rayflow.rewards.ensemble:EnsembleReward",
         "by_task": "rayflow.rewards.by_task:ByTaskReward",

@@ -49,6 +49,9 @@ OPTION_COLUMNS = ("choices", "options")
 THINKING = "thinking"
 """The finish reason of a response that never came to an answer."""
 
+FAILED = "failed"
+"""The finish reason of an episode that ended in a malformed call, or in a tool that hung or crashed."""
+
 
 def cut_short(finish_reasons: Sequence[str]) -> np.ndarray:
     """[n] bool, which of n responses were cut at max_tokens, by how each ended (see `Candidates`)."""
@@ -56,8 +59,16 @@ def cut_short(finish_reasons: Sequence[str]) -> np.ndarray:
 
 
 def never_answered(finish_reasons: Sequence[str]) -> np.ndarray:
-    """[n] bool, which of n responses ended, or were cut, in their thoughts."""
-    return _ended_by(THINKING, finish_reasons)
+    """[n] bool, which of n responses ended, or were cut, in their thoughts, or are episodes that failed."""
+    return _ended_by(THINKING, finish_reasons) | _ended_by(FAILED, finish_reasons)
+
+
+def num_sampled(token_ids: np.ndarray) -> int:
+    """A response's tokens without those that the policy only read, which are negative.
+
+    A response from a night's table has only negative ids, which stand for its length.
+    """
+    return int(np.count_nonzero(token_ids >= 0)) or len(token_ids)
 
 
 def _ended_by(reason: str, finish_reasons: Sequence[str]) -> np.ndarray:
@@ -147,6 +158,8 @@ class SampledResponses(Responses):
 
     thoughts: tuple[str, ...] = ()
     token_ids: tuple[Int32s, ...] = ()
+    episodes: tuple[str, ...] = ()
+    episode_start: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -160,7 +173,7 @@ class Candidates(Row):
         logprobs: [n] float32, summed log-probabilities in nats under the untempered policy; NaN where nobody reads them
             and the engine has left them out (see `SampleOptions`), and where another model's text was re-encoded.
         finish_reasons: n strings, "stop" (ended by itself, or at a stop string), "length" (cut at max_tokens) or
-            "thinking" (ended or cut before it came to an answer).
+            "thinking" (ended or cut before it came to an answer), or "failed" (see `FAILED`).
         seed: the row's sampling seed.
     """
 
@@ -193,6 +206,22 @@ class Thoughts(Row):
 
     thoughts: tuple[str, ...]
     thought_tokens: Int32s
+
+
+@dataclass(frozen=True, kw_only=True)
+class Episodes(Row):
+    """What the sampler adds in a job with an environment (see `environments.episode`); empty in other jobs.
+
+    Beside it, `responses` are the final answers, or "" without one. `token_ids` are of all turns, with those of the
+    tools' results as `~id`. `thoughts` are the last turn's, and `thought_tokens` counts those of all turns.
+
+    Attributes:
+        episodes: n `SampledEpisode`s as JSON.
+        episode_start: their `EpisodeStart` as JSON.
+    """
+
+    episodes: tuple[str, ...] = ()
+    episode_start: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -594,8 +623,8 @@ class Lengths(Row):
 
     @property
     def num_tokens(self) -> np.ndarray:
-        """[n] int, tokens of each response, without its thoughts."""
-        whole = np.array([len(ids) for ids in self.token_ids])
+        """[n] int, tokens of each response, without its thoughts and its tools' results."""
+        whole = np.array([num_sampled(ids) for ids in self.token_ids])
         return whole - self.thought_tokens if len(self.thought_tokens) else whole
 
 

@@ -18,8 +18,8 @@ Table = dict[str, dict[str, Any]]
 _NO_CHAT: dict[str, Any] = {"system": None, "template_kwargs": {}, "thoughts": []}
 
 ADDED: Table = {
-    "EvaluateConfig": {"benchmarks": [], "chat": _NO_CHAT, "limits": None},
-    "GenerateConfig": {"chat": _NO_CHAT, "confidence": False, "expect": None},
+    "EvaluateConfig": {"benchmarks": [], "chat": _NO_CHAT, "limits": None, "environment": None},
+    "GenerateConfig": {"chat": _NO_CHAT, "confidence": False, "expect": None, "environment": None},
     "ContinualOptions": {"accumulate": False},
     "GateOptions": {"max_rescore_drift": 0.5, "max_reversed": 0.05},
     "PromoteOptions": {"stalled_after": 7, "max_held_out": 500},
@@ -63,6 +63,7 @@ ADDED: Table = {
     "RunConfig": {
         "budget": None,
         "chat": _NO_CHAT,
+        "environment": None,
         "pair_limits": {"max_length_difference": None, "distinct": False},
     },
     "SampleOptions": {"weaker_model": None, "sources": [], "thoughts": "auto", "logprobs": "needed"},

@@ -29,7 +29,7 @@ from rayflow.core.rows import Prompt
 from rayflow.engines.base import TextResponse
 from rayflow.errors import DataError
 from rayflow.models.chat.decoding import ResponseDecoder
-from rayflow.models.chat.reasoning import Markers, split
+from rayflow.models.chat.reasoning import Markers, split, without_markers, written_form
 from rayflow.models.chat.special_tokens import as_text, decode
 from rayflow.models.chat.template import (
     ChatOptions,
@@ -46,13 +46,6 @@ TOO_LONG = "longer than the policy's context"
 
 _TAIL = 32
 """Tokens at the end of a prompt that hold its last marker."""
-
-_FORMS = {
-    "<think>": ("<think>\n", "\n</think>\n\n"),
-    "<|channel|>": ("<|channel|>analysis<|message|>", "<|end|><|start|>assistant<|channel|>final<|message|>"),
-    "<|channel>": ("<|channel>thought\n", "\n<channel|>"),
-}
-"""What models write before and behind their thoughts, by the opening marker, where that is more than the markers."""
 
 
 def same_tokens(model: str, policy: str) -> bool:
@@ -77,20 +70,6 @@ def _encoding_digest(model: str, content: str) -> str:
     tokenizer = load_tokenizer(model)
     parts = [tokenizer.get_vocab(), tokenizer.chat_template, tokenizer.eos_token_id]
     return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:16]
-
-
-def _form(markers: Markers) -> tuple[str, str]:
-    return _FORMS.get(markers.opened, (markers.opened, markers.closed))
-
-
-def without_markers(thoughts: str, markers: Sequence[Markers]) -> str:
-    """The text of thoughts that begin with one of these markers."""
-    text = thoughts.strip()
-    for each in (each for each in markers if text.startswith(each.opened)):
-        before, behind = (part.strip() for part in _form(each))
-        text = text.removeprefix(before if text.startswith(before) else each.opened)
-        return text.removesuffix(behind if text.endswith(behind) else each.closed).strip()
-    return text
 
 
 def with_inline_thoughts(response: TextResponse, markers: Sequence[Markers]) -> TextResponse:
@@ -194,7 +173,7 @@ class Reencoder:
             raise _OmittedError(response.missing, "")
         text, is_answered = response.text, bool(response.text)
         if response.thoughts and markers is not None:
-            before, behind = _form(markers)
+            before, behind = written_form(markers)
             # Thoughts that quote the closing marker would end there.
             body = as_text(self._tokenizer, response.thoughts.replace(markers.closed, ""))
             text = before + body + (behind + text if is_answered else "")

@@ -256,6 +256,7 @@ def _sample(
         side=side,
         logprobs=0.0,
         chat=config.chat,
+        environment=config.environment,
     )
 
 
@@ -301,6 +302,7 @@ def evaluation_of_run(folder: Place) -> dict[str, Any]:
         "policy": {"run": str((folder if keeps_start(folder) else best).absolute())},
         "baseline": run.evaluate.baseline,
         "chat": stored["chat"],
+        "environment": stored["environment"],
         "sample": {**sampling, "engine": run.policy_engine.model_dump(mode="json")},
         "interval": {name: stored["evaluate"][name] for name in ("confidence", "num_resamples")},
         "limits": run.limits.model_dump(mode="json"),

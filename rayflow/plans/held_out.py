@@ -180,4 +180,5 @@ def _sample(
         side="policy" if role.side == "policy" else "baseline",
         logprobs=0.0,
         chat=config.chat,
+        environment=config.environment,
     )

@@ -316,6 +316,7 @@ def _further_draw(
         logprobs=sample.logprobs,
         by_token=sample.by_token,
         chat=sample.chat,
+        environment=sample.environment,
         side=sample.side,
         origin=sample.origin,
         select=select,
@@ -366,7 +367,7 @@ def _select(config: RunConfig, method: Method, measured: Plan | None) -> SelectS
         scored=scored,
         measured=measures,
         measured_at=None if measured is None else measured.artifacts[str(measures)].folder,
-        thoughts=bool(config.chat.thoughts),
+        thoughts=bool(config.chat.thoughts or config.environment),
         imitated=imitated,
         verifier=method.reward_needs.verifier,
         by_task=method.by_task,
@@ -384,7 +385,12 @@ def _pair(config: RunConfig, method: Method) -> PairStage:
             )
         inputs, pool, ranker = ("prompts", "sample", *stored, "select"), config.compute.label, config.reward
     else:
-        texts = config.chat.thoughts or config.pair_limits.is_set or method.pairing_needs.needs_responses
+        texts = (
+            config.chat.thoughts
+            or config.environment
+            or config.pair_limits.is_set
+            or method.pairing_needs.needs_responses
+        )
         drawn = ("sample",) if texts else ()
         inputs, pool, ranker = (*drawn, *stored, "select"), config.compute.transform, None
     needed = method.unit == "pairs"

@@ -93,6 +93,7 @@ def _of_models(config: RunConfig) -> list[ShardStage]:
         "logprobs": _share_of_logprobs(config),
         "by_token": config.loss_reads_sampler,
         "chat": config.chat,
+        "environment": config.environment,
     }
 
     def origin(name: str) -> Origin:

@@ -22,6 +22,7 @@ from rayflow.core.rows import Prompt
 from rayflow.core.stats import logit, sigmoid
 from rayflow.errors import ConfigError, RewardError
 from rayflow.redaction import hide
+from rayflow.rewards.functions.sampled import has_failed
 from rayflow.rewards.guards import Guards
 
 NO_ANSWER = "ended in its reasoning"
@@ -407,8 +408,12 @@ def scored(
         RewardError: see `Reward.score`; or none of them came to an answer.
         ConfigError: see `missing_eos_penalty`.
     """
-    if unfinished is not None and unfinished.any() and not reads_reasoning(reward):
-        return _scored_with_unfinished(reward, prompt, responses, cut, unfinished)
+    if (
+        unfinished is not None
+        and unfinished.any()
+        and (unread := not_asked(reward, responses, unfinished)).any()
+    ):
+        return _scored_with_unfinished(reward, prompt, responses, cut, unread)
     needs = reward_needs(reward)
     more = (cut,) if needs.reads_cut else ()
     orders, parts, variances = None, (), np.zeros(len(responses))
@@ -442,6 +447,11 @@ def reads_reasoning(reward: Any) -> bool:
     """Whether a reward, or every one of its members, reads reasoning traces. It then scores unfinished ones too."""
     members = reward_needs(reward).members
     return all(map(reads_reasoning, members)) if members else getattr(reward, "reads_reasoning", False)
+
+
+def not_asked(reward: Any, responses: Sequence[str], unfinished: np.ndarray) -> np.ndarray:
+    """[n] bool, which of the unfinished responses a reward is not asked about."""
+    return np.array([*map(has_failed, responses)], bool) if reads_reasoning(reward) else unfinished
 
 
 def guard_faults(needs: RewardNeeds, prompt: Prompt, responses: Sequence[str]) -> list[list[str]]:

@@ -26,10 +26,10 @@ from rayflow.models.resolve import load_tokenizer
 from rayflow.rewards.base import PointwiseOptions, reward_needs
 from rayflow.rewards.by_task import ByTaskReward
 from rayflow.rewards.functions.calls import LoadedFunction
-from rayflow.rewards.functions.columns import columns_read
+from rayflow.rewards.functions.columns import columns_read, expects_reasoning
 from rayflow.rewards.functions.parameters import COLUMN, ROW_NAMES, Parameter, ParameterError, Signature
 from rayflow.rewards.functions.process import FunctionProcess, FunctionTimeoutError, open_function
-from rayflow.rewards.functions.sampled import expects_reasoning, whole_message
+from rayflow.rewards.functions.sampled import episode_of, whole_message
 
 _SOURCES = ("response", "question", *ROW_NAMES)
 MAX_STALLS = 20
@@ -176,9 +176,12 @@ class RuleReward:
         binding = signature.bind(prompt)
         token_ids = self._token_ids(responses, binding.needs_ids)
         texts = [whole_message(each) if self.reads_reasoning else str(each) for each in responses]
+        episodes = [each for each in map(episode_of, responses) if each is not None]
+        start = getattr(responses[0], "start", None) if episodes else None
         values: list[float] = []
         while len(values) < len(responses):
-            values += function.rewards(binding.request(prompt.prompt_id, texts, len(values), token_ids))
+            request = binding.request(prompt.prompt_id, texts, len(values), token_ids, episodes, start)
+            values += function.rewards(request)
         rewards = np.array(values, np.float64)
         if self.verifier and len(outside := rewards[(rewards < 0) | (rewards > 1)]):
             raise RewardError(

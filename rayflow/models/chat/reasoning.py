@@ -46,6 +46,12 @@ KNOWN = (
     Markers(opened="[THINK]", closed="[/THINK]"),  # Mistral
     Markers(opened="<seed:think>", closed="</seed:think>"),
 )
+_FORMS = {
+    "<think>": ("<think>\n", "\n</think>\n\n"),
+    "<|channel|>": ("<|channel|>analysis<|message|>", "<|end|><|start|>assistant<|channel|>final<|message|>"),
+    "<|channel>": ("<|channel>thought\n", "\n<channel|>"),
+}
+"""What models write before and behind their thoughts, by the opening marker, where that is more than the markers."""
 
 
 @dataclass(frozen=True)
@@ -121,6 +127,21 @@ def opened_by(prompt: str, markers: Sequence[Markers]) -> tuple[Markers | None, 
     """The markers of the thoughts in which a prompt's text ends, and that end from there on; None and "" if none."""
     found = next((each for each in markers if prompt.rstrip().endswith(each.opened)), None)
     return found, "" if found is None else prompt[prompt.rindex(found.opened) :]
+
+
+def written_form(markers: Markers) -> tuple[str, str]:
+    """What a model writes before and after its thoughts."""
+    return _FORMS.get(markers.opened, (markers.opened, markers.closed))
+
+
+def without_markers(thoughts: str, markers: Sequence[Markers]) -> str:
+    """The text of thoughts that begin with one of these markers."""
+    text = thoughts.strip()
+    for each in (each for each in markers if text.startswith(each.opened)):
+        before, behind = (part.strip() for part in written_form(each))
+        text = text.removeprefix(before if text.startswith(before) else each.opened)
+        return text.removesuffix(behind if text.endswith(behind) else each.closed).strip()
+    return text
 
 
 def without_reasoning(tokenizer: Any, prompt_token_ids: np.ndarray, markers: Sequence[Markers]) -> np.ndarray:

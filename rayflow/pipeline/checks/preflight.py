@@ -19,6 +19,7 @@ from rayflow.models.resolve import (
 from rayflow.pipeline.checks.capacity import check_memory
 from rayflow.pipeline.checks.data import Looked, look_at
 from rayflow.pipeline.checks.devices import check_devices
+from rayflow.pipeline.checks.environment import check_environment
 from rayflow.pipeline.checks.models import check_template
 from rayflow.pipeline.checks.rewards import check_rewards
 from rayflow.pipeline.checks.sources import check_sources
@@ -54,6 +55,7 @@ def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[
         check_template(plan, each.survey)
     check_model_folder(resolve_model(plan.config.model))
     check_tool_calls(plan, looked)
+    looked = check_environment(plan, looked)
     build("tracker", plan.config.track).check()
     pending = {stage.name for stage in plan.left(only, redo)}
     for name, stage in plan.stages.items():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -102,16 +103,17 @@ def _check_source(
     if needs.check_row is None and not (needs.guards and needs.guards.topic_column):
         return [], []
     stored, limit = plan.artifacts[stage.name], plan.config.max_failed_fraction
+    check_rows = partial(_check_rows, has_episodes=getattr(plan.config, "environment", None) is not None)
     if is_redone or not stored.committed or stored.changes(plan.identities[stage.name]):
-        return _check_rows(reward, _source_rows(stage), stage.source.name, limit)
+        return check_rows(reward, _source_rows(stage), stage.source.name, limit)
     shards = (read_rows([stored], index, stage.writes) for index in range(stored.num_shards or 0))
     try:
-        return _check_rows(reward, (row for rows in shards for row in rows), stage.source.name, limit)
+        return check_rows(reward, (row for rows in shards for row in rows), stage.source.name, limit)
     except (ConfigError, DataError) as error:
         was_stored_without = not any(row.metadata for row in read_rows([stored], 0, Prompt))
         if not was_stored_without or not any(row.metadata for row in surveyed(stage).first):
             raise
-        _check_rows(reward, _source_rows(stage), stage.source.name, limit)
+        check_rows(reward, _source_rows(stage), stage.source.name, limit)
         raise ArtifactError(
             f"{stored.folder.name} was stored without the data's columns, and the reward "
             f"needs them. Run again with --force-stage {stage.name}, which also samples again. {error}"
@@ -131,7 +133,7 @@ def _source_rows(stage: PromptStage) -> Iterable[Prompt]:
 
 
 def _check_rows(
-    reward: Any, rows: Iterable[Prompt], source: str, max_failed_fraction: float
+    reward: Any, rows: Iterable[Prompt], source: str, max_failed_fraction: float, has_episodes: bool = False
 ) -> tuple[list[str], list[str]]:
     """The warnings about one source, and the notes for the dry run."""
     trial = RewardTrial(reward)
@@ -147,6 +149,8 @@ def _check_rows(
     warnings = [check.sentence(source)] if check.num_failed else []
     warnings += trial.warnings(source)
     for rule, rule_rows in trial.rule_rows.items():
+        if has_episodes and rule.signature.is_trls:
+            continue  # it reads turns and environments, which a made-up response lacks
         if rule.options.trial and not uses_ray(rule.options.function):  # Ray has not been started yet
             warnings += _try(rule, rule_rows, source)
     return warnings, list(trial.notes())

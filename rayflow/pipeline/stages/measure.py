@@ -22,6 +22,7 @@ from rayflow.core.rows import (
     Row,
     SideBySideVerdicts,
     cut_short,
+    num_sampled,
 )
 from rayflow.evaluation.divergence import Divergence, PolicyLogprobs, divergence
 from rayflow.evaluation.diversity import diversity
@@ -145,7 +146,7 @@ class MeasureStage(WholeStage):
             PolicyLogprobs(
                 policy=row.exact_logprobs,
                 sft=both[1][name].exact_logprobs,
-                num_tokens=np.array([len(ids) for ids in row.token_ids]),
+                num_tokens=np.array([num_sampled(ids) for ids in row.token_ids]),
                 cut=cut_short(row.finish_reasons),
             )
             for name, row in both[0].items()

@@ -25,6 +25,7 @@ from rayflow.core.rows import (
     Texts,
     cut_short,
     never_answered,
+    num_sampled,
 )
 from rayflow.core.schema import view
 from rayflow.core.seeds import rng
@@ -262,9 +263,10 @@ def _all_rows(artifact: Artifact | None, columns: type[Any]) -> Iterator[Any]:
 
 def response_info(row: Any) -> ResponseInfo:
     """Lengths, equal texts, truncation and origins of a row with `Texts`, `Lengths` and `Endings`."""
-    lengths = np.array([len(ids) for ids in row.token_ids], np.int64)
-    # The same answer after other thoughts is another response.
-    thoughts = [ids[:n].tobytes() for ids, n in zip(row.token_ids, lengths - row.num_tokens, strict=True)]
+    lengths = np.array([num_sampled(ids) for ids in row.token_ids], np.int64)
+    # The same answer after other thoughts, or after other calls of tools, is another response.
+    ends = zip(row.token_ids, lengths, lengths - row.num_tokens, strict=True)
+    thoughts = [(ids if len(ids) > length else ids[:n]).tobytes() for ids, length, n in ends]
     texts = zip(thoughts, (text.strip() for text in row.responses), strict=True)
     first: dict[tuple[bytes, str], int] = {}
     keys = np.array([first.setdefault(text, place) for place, text in enumerate(texts)], np.int64)

@@ -28,6 +28,7 @@ from rayflow.core.rows import (
     Task,
     Texts,
     Thoughts,
+    num_sampled,
 )
 from rayflow.core.schema import view
 from rayflow.pairing.base import pairing_needs
@@ -110,7 +111,7 @@ class ResampleStage(SampleStage):
 
     def count_tokens(self, rows: Sequence[Candidates]) -> int:
         """Generated tokens, those of this draw."""
-        return sum(len(ids) for row in rows for ids in row.token_ids[-self._drawn[row.prompt_id] :])
+        return sum(num_sampled(ids) for row in rows for ids in row.token_ids[-self._drawn[row.prompt_id] :])
 
     def close(self) -> None:
         """Stop the engine if there is one."""
@@ -166,7 +167,7 @@ class RescoreStage(ScoreStage):
         if self._needs.relative:
             return super()._one(row)
         scored = len(row.rewards)
-        names = vars(row).keys() & {"responses", "finish_reasons", "thoughts", "token_ids"}
+        names = vars(row).keys() & {"responses", "finish_reasons", "thoughts", "token_ids", "episodes"}
         new = replace(row, **{name: vars(row)[name][scored:] for name in names})
         found = super()._one(new)
         if isinstance(found, Failure):

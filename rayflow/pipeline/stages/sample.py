@@ -5,7 +5,6 @@ Whoever answers a training prompt, the stored token ids are the policy's: see `r
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 from collections.abc import Mapping, Sequence
@@ -18,7 +17,18 @@ import numpy as np
 from rayflow.config.sample import ThoughtsMode
 from rayflow.core.options import KindOptions, build
 from rayflow.core.registry import resolve
-from rayflow.core.rows import Candidates, Failure, Origins, Prompt, Row, SourceNotes, Thoughts, TokenLogprobs
+from rayflow.core.rows import (
+    Candidates,
+    Episodes,
+    Failure,
+    Origins,
+    Prompt,
+    Row,
+    SourceNotes,
+    Thoughts,
+    TokenLogprobs,
+    num_sampled,
+)
 from rayflow.core.schema import view
 from rayflow.core.seeds import in_share, sampling_seed
 from rayflow.endpoints.estimate import Calls
@@ -31,8 +41,13 @@ from rayflow.engines.base import (
     engine_needs,
     is_endpoint,
 )
+from rayflow.environments.episode import episode_columns
+from rayflow.environments.failing_calls import FailingCalls
+from rayflow.environments.host import ToolHost
+from rayflow.environments.options import EnvironmentOptions
+from rayflow.environments.rollout import Rollout, opening_of
 from rayflow.errors import ConfigError, DataError, StageError
-from rayflow.models.chat.reasoning import Said, split, without_reasoning
+from rayflow.models.chat.reasoning import Said, split, without_markers, without_reasoning
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, prompt_token_ids
 from rayflow.models.chat.tool_use import call_format_of, tool_use_of
 from rayflow.models.resolve import is_encoder_decoder, is_hub_id, resolve_model
@@ -42,10 +57,10 @@ from rayflow.pipeline.reencoding import (
     encoding_digest,
     same_tokens,
     with_inline_thoughts,
-    without_markers,
 )
 from rayflow.pipeline.stages.base import CheckContext, Resources, ShardStage, failure_of
 from rayflow.runtime.activity import counted_row
+from rayflow.runtime.coroutines import gather_or_cancel
 from rayflow.runtime.hardware import gpu_without_bfloat16, num_gpus
 from rayflow.runtime.native_libs import is_installed, lacking
 from rayflow.runtime.nvidia import why_none
@@ -91,6 +106,7 @@ class SampleStage(ShardStage):
             the model is dropped.
         keeps_violations: a response that breaks `structured_outputs` is stored for its reader to mark. Otherwise its
             row fails.
+        environment: with it, each candidate is an episode.
     """
 
     model: str
@@ -106,6 +122,7 @@ class SampleStage(ShardStage):
     origin: Origin | None = None
     bundled: bool = False
     keeps_violations: bool = False
+    environment: EnvironmentOptions | None = None
 
     reads: ClassVar[type[Row]] = Prompt
 
@@ -114,7 +131,8 @@ class SampleStage(ShardStage):
         """With the thoughts where they are told from the answers, and the origins where there are any."""
         origins = () if self.origin is None else (Origins, SourceNotes)
         tokens = TokenLogprobs if self.by_token else None
-        return view(Candidates, Thoughts if self.chat.thoughts else None, tokens, *origins)
+        episodes = Episodes if self.environment else None
+        return view(Candidates, Thoughts if self.chat.thoughts else None, tokens, episodes, *origins)
 
     @property
     def models(self) -> tuple[str, ...]:
@@ -160,6 +178,10 @@ class SampleStage(ShardStage):
             raise ConfigError(
                 "train.loss reads the sampler's log-probability of each token. That needs the engine vllm or "
                 "transformers, and a sample.model with the policy's tokenizer."
+            )
+        if self.environment and self.reencodes:
+            raise ConfigError(
+                "Episodes are trained on their sampled tokens: sample.model needs the policy's tokenizer."
             )
         if (outputs := self.sampling.structured_outputs) is not None:
             if not self._declared.structured_outputs:
@@ -238,6 +260,7 @@ class SampleStage(ShardStage):
             "seed": self.seed,
             **({"side": self.side} if self.side else {}),
             **({"by_token": True} if self.by_token else {}),
+            **({"environment": self.environment.identity()} if self.environment else {}),
             **self.chat.part(),
             **({} if self._declared.local_weights else {"model": self.model}),
         }
@@ -249,11 +272,15 @@ class SampleStage(ShardStage):
             stay_resident()
         self._engine.setup(self.origin.name if self.origin and self._declared.endpoint else self.model)
         self._needs = engine_needs(self.engine_options, self._engine)
+        self._hosts: dict[EnvironmentOptions, ToolHost] = {}
         self._setup_encoding()
 
     def _setup_encoding(self) -> None:
         origin, self._reencoder = self.origin, None
         self._record: Any = self.writes
+        # A round that has ruined the model is for the verdict to discard, and must not stop the job.
+        limit = self.environment.max_error_rate if self.environment and not self.model_is_input else 1.0
+        self._failing_calls = FailingCalls(limit)
         if origin is not None:
             self._model_name = self.model if is_hub_id(self.model) else Path(self.model).name
             self._reencoder = (
@@ -271,8 +298,8 @@ class SampleStage(ShardStage):
         )
 
     def share_with(self, other: SampleStage) -> None:
-        """Share the engine."""
-        other._engine, other._needs = self._engine, self._needs
+        """Share the engine, and the tools' servers."""
+        other._engine, other._needs, other._hosts = self._engine, self._needs, self._hosts
         other._setup_encoding()
 
     async def take_over(self, previous: Any) -> bool:
@@ -291,7 +318,9 @@ class SampleStage(ShardStage):
 
     async def process(self, rows: Sequence[Prompt]) -> Sequence[Candidates | Failure]:
         """All prompts of the shard at once; the engine queues what it cannot run yet."""
-        return await asyncio.gather(*map(self._counted, rows))
+        outcomes = await gather_or_cancel(map(self._counted, rows))
+        self._failing_calls.check()
+        return outcomes
 
     async def _counted(self, row: Prompt) -> Candidates | Failure:
         return await counted_row(self._one(row))
@@ -328,10 +357,10 @@ class SampleStage(ShardStage):
 
     async def _generated(self, row: Prompt, sampling: SamplingOptions, seed: int) -> dict[str, Any] | Failure:
         """The columns of a local engine's candidates, in its own tokens."""
-        found = await self._generate(row, sampling, seed)
+        found = await (self._episodes if self.environment else self._generate)(row, sampling, seed)
         if isinstance(found, Failure):
             return found
-        ids, made, said = found
+        ids, made, said, *episodes = found
         thoughts = {"thoughts": said.thoughts, "thought_tokens": said.thought_tokens}
         return {
             "prompt_token_ids": ids,
@@ -341,7 +370,34 @@ class SampleStage(ShardStage):
             "finish_reasons": said.endings(made.finish_reasons),
             **(thoughts if self.chat.thoughts else {}),
             **({"token_logprobs": made.token_logprobs} if self.by_token else {}),
+            **dict(*episodes),
         }
+
+    async def _episodes(
+        self, row: Prompt, sampling: SamplingOptions, seed: int
+    ) -> tuple[np.ndarray, Generation, Said, dict[str, Any]] | Failure:
+        """What `_generate` returns, of whole episodes; and the columns of `Episodes`."""
+        assert self.environment is not None
+        if self.environment not in self._hosts:
+            self._hosts[self.environment] = ToolHost(self.environment)
+        host, unread = self._hosts[self.environment], self._unread(row.prompt_id)
+
+        async def generate(ids: np.ndarray, sampling: SamplingOptions, seed: int) -> Any:
+            return await self._engine.generate(ids, sampling, seed, *unread)
+
+        try:
+            # Models that are compared meet the same start, in every round.
+            opening = await opening_of(host, row, 0 if self.side else self.seed)
+            first = await self._generate(opening.prompt, sampling, seed)
+            if isinstance(first, Failure):
+                return first
+            ids, made, _ = first
+            rollout = Rollout(host, generate, self._engine.tokenizer, self.chat, sampling, opening, ids, seed)
+            made, said, episodes = await rollout.run(made)
+        except DataError as error:
+            return failure_of(row.prompt_id, "environment failed", str(error))
+        self._failing_calls.add(episodes)
+        return ids, made, said, episode_columns(opening.start, episodes)
 
     async def _generate(
         self, row: Prompt, sampling: SamplingOptions, seed: int
@@ -465,16 +521,19 @@ class SampleStage(ShardStage):
 
     def count_tokens(self, rows: Sequence[Candidates]) -> int:
         """Generated tokens."""
-        return sum(sum(map(len, row.token_ids)) for row in rows)
+        return sum(sum(map(num_sampled, row.token_ids)) for row in rows)
 
     def close(self) -> None:
-        """Stop the engine."""
+        """Stop the engine and the tools."""
+        for host in self._hosts.values():
+            host.close()
         self._engine.close()
         self.forget()
 
     def forget(self) -> None:
         """Drop the engine, and the needs that hold its bound methods."""
         self._engine = self._needs = None
+        self._hosts = {}
 
 
 def why_not_asked(api: str | None, is_chat: bool) -> str:
@@ -494,6 +553,7 @@ def _by_candidate(row: Any) -> dict[str, Any]:
     names = ["responses", "token_ids", "logprobs", "finish_reasons"]
     names += ["thoughts", "thought_tokens"] if isinstance(row, Thoughts) else []
     names += ["token_logprobs"] if isinstance(row, TokenLogprobs) else []
+    names += ["episodes"] if isinstance(row, Episodes) else []
     names += ["origins", "origin_models"] if isinstance(row, Origins) and row.origins else []
     return {name: vars(row)[name] for name in names}
 

@@ -16,6 +16,7 @@ import numpy as np
 
 from rayflow.core.options import KindOptions, build
 from rayflow.core.rows import (
+    FAILED,
     ComponentScores,
     Criteria,
     Example,
@@ -55,11 +56,12 @@ from rayflow.rewards.base import (
     RewardNeeds,
     Scoring,
     close_reward,
-    reads_reasoning,
+    not_asked,
     reward_needs,
     scored,
 )
 from rayflow.rewards.classifier.prefetch import prefetched
+from rayflow.rewards.environment import reads_environment
 from rayflow.rewards.functions.sampled import sampled_texts
 from rayflow.rewards.guards import SETTINGS
 from rayflow.rewards.judge.reward import recorded_assessments
@@ -71,6 +73,7 @@ from rayflow.runtime.waiting import notify
 from rayflow.sources.base import UNANSWERED
 from rayflow.storage.artifact import Artifact, each_shard
 
+FAILED_EPISODE = "malformed call, or a tool that hung or crashed"
 JUDGED_PROMPTS = 64
 """Prompts that a worker has in flight while a judge is waited for."""
 JUDGED_SHARDS = 2
@@ -95,8 +98,9 @@ class ScoreStage(ShardStage):
 
     @property
     def reads(self) -> type[Row]:  # type: ignore[override]
-        """Only a function can ask for token ids and reasoning traces, which are most of a shard."""
-        return SampledResponses if any(rules_in(build("reward", self.reward_options))) else Responses
+        """Few rewards can ask for token ids, reasoning traces and episodes, which are most of a shard."""
+        reward = build("reward", self.reward_options)
+        return SampledResponses if any(rules_in(reward)) or reads_environment(reward) else Responses
 
     def __post_init__(self) -> None:
         is_open = self.pool is not None and "in_flight" not in self.pool.model_fields_set
@@ -175,11 +179,11 @@ class ScoreStage(ShardStage):
             return counted_call(self._one, row)
 
     def _one(self, row: Responses) -> Scores | Failure:
-        if row.responses and row.unfinished.all() and not reads_reasoning(self._reward):
-            return self._silent(row)
         texts: Sequence[str] = row.responses
         if isinstance(row, SampledResponses):
-            texts = sampled_texts(row.responses, row.thoughts, row.token_ids)
+            texts = sampled_texts(row.responses, row.thoughts, row.token_ids, row.episodes, row.episode_start)
+        if row.responses and not_asked(self._reward, texts, row.unfinished).all():
+            return self._silent(row)
         try:
             with recorded_assessments() as assessments:
                 found = scored(self._reward, row, texts, row.cut, row.unfinished)
@@ -206,6 +210,9 @@ class ScoreStage(ShardStage):
     def _scores(self, row: Responses, scoring: Scoring, assessments: Assessments = ()) -> Scores:
         needs = self._needs
         columns: dict[str, Any] = {"reasons": scoring.reasons} if needs.has_reasons else {}
+        if columns and FAILED in row.finish_reasons:
+            endings = zip(scoring.reasons, row.finish_reasons, strict=True)
+            columns["reasons"] = tuple(FAILED_EPISODE if end == FAILED else each for each, end in endings)
         if needs.task_of:
             columns["task"] = needs.task_of(row)
         if needs.components:
@@ -224,6 +231,8 @@ class ScoreStage(ShardStage):
                 f"all {n} responses ended inside the reasoning trace: raise sample.max_tokens, or shorten "
                 "reasoning with chat.template_kwargs"
             )
+            if FAILED in row.finish_reasons:
+                detail = f"none of the {n} episodes came to an answer: {FAILED_EPISODE}"
             return failure_of(row.prompt_id, UNANSWERED, detail)
         nothing = np.full(n, np.nan)
         parts = (nothing,) * len(self._needs.components)

@@ -19,6 +19,10 @@ from rayflow.core.seeds import sampling_seed
 from rayflow.endpoints.scope import Account, charged_to, current_scope
 from rayflow.engines.base import Engine, SamplingOptions
 from rayflow.engines.transformers import TransformersEngine
+from rayflow.environments.episode import episode_columns
+from rayflow.environments.host import ToolHost
+from rayflow.environments.options import EnvironmentOptions
+from rayflow.environments.rollout import Rollout, opening_of
 from rayflow.errors import DataError
 from rayflow.models.chat.reasoning import split, without_reasoning
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions, prompt_token_ids
@@ -67,6 +71,7 @@ class ProxyJudge:
         chat: the run's.
         reward_bytes: of the reward's weights, which lie beside the policy's.
         account: what the reward's requests to endpoints are charged to.
+        environment: the run's.
     """
 
     rows: Place
@@ -78,6 +83,7 @@ class ProxyJudge:
     chat: ChatOptions = AS_GIVEN
     reward_bytes: float = 0.0
     account: Account | None = None
+    environment: EnvironmentOptions | None = None
 
     def __call__(self, model_dir: Place, rank: int, world_size: int) -> tuple[float, int, int]:
         """See `training.job.Judge`. The evaluation's own stages score, and its rules decide what counts."""
@@ -98,7 +104,12 @@ class ProxyJudge:
             engine.setup(str(model_dir))
             ends.callback(scorer.close)  # a `setup` that fails half-way has started something, too
             scorer.setup()
-            outcomes = asyncio.run(self._outcomes(engine, scorer, rows))
+            host = (
+                ends.enter_context(contextlib.closing(ToolHost(self.environment)))
+                if self.environment
+                else None
+            )
+            outcomes = asyncio.run(self._outcomes(engine, scorer, rows, host))
         policy, baseline, judged = _sides(outcomes, stored, is_pairwise)
         verdicts = verdicts_on(paired_sides(policy, baseline, reward), judged)
         return sum(row.win_rate for row in verdicts), len(verdicts) - len(policy.failed), len(verdicts)
@@ -119,9 +130,11 @@ class ProxyJudge:
         fitting = int(_CACHE_SHARE * room / (each + cache.recurrent_bytes))
         return options.model_copy(update={"max_batch_rows": max(1, min(options.max_batch_rows, fitting))})
 
-    async def _outcomes(self, engine: Engine, scorer: ShardStage, rows: Sequence[Answers]) -> list[Outcome]:
+    async def _outcomes(
+        self, engine: Engine, scorer: ShardStage, rows: Sequence[Answers], host: ToolHost | None = None
+    ) -> list[Outcome]:
         """All prompts are in the engine's hands together."""
-        answers = await asyncio.gather(*(self._answer(engine, row) for row in rows))
+        answers = await asyncio.gather(*(self._answer(engine, row, host) for row in rows))
         pairs = list(zip(answers, rows, strict=True))
         sampled = [pair for pair in pairs if not isinstance(pair[0], Failure)]
         answered = [own for own, _ in sampled]
@@ -131,23 +144,34 @@ class ProxyJudge:
         ]
         return [*zip(answered, results, strict=True), *unanswered]
 
-    async def _answer(self, engine: Engine, row: Answers) -> Any:
+    async def _answer(self, engine: Engine, row: Answers, host: ToolHost | None) -> Any:
         """A `_SAMPLED` row, or a `Failure`."""
         seed = sampling_seed(self.seed, "validate", row.prompt_id)
         try:
-            ids = prompt_token_ids(engine.tokenizer, row, self.chat)
+            opening = await opening_of(host, row) if host else None
+            ids = prompt_token_ids(engine.tokenizer, opening.prompt if opening else row, self.chat)
             if self.sampling.structured_outputs:
                 ids = without_reasoning(engine.tokenizer, ids, self.chat.thoughts)
             made = await engine.generate(ids, self.sampling, seed)
+            said, columns = (
+                split(engine.tokenizer, ids, made.responses, made.token_ids, self.chat.thoughts),
+                {},
+            )
+            if host and opening:
+                rollout = Rollout(
+                    host, engine.generate, engine.tokenizer, self.chat, self.sampling, opening, ids, seed
+                )
+                made, said, episodes = await rollout.run(made)
+                columns = episode_columns(opening.start, episodes)
         except DataError as error:
             return failure_of(row.prompt_id, "sampling failed", str(error))
-        said = split(engine.tokenizer, ids, made.responses, made.token_ids, self.chat.thoughts)
         return _SAMPLED(
             **vars(_only(Prompt, row)),
             responses=said.answers,
             finish_reasons=said.endings(made.finish_reasons),
             thoughts=said.thoughts,
             token_ids=made.token_ids,
+            **columns,
         )
 
 
@@ -188,6 +212,7 @@ class Validation:
         sampling: how the policy answers.
         max_failed_fraction: of the validation prompts, so many may fail at a checkpoint that is chosen.
         chat: how prompts are shown to the policy.
+        environment: the tools that it may call.
     """
 
     inputs: tuple[str, ...]
@@ -195,13 +220,19 @@ class Validation:
     sampling: SamplingOptions
     max_failed_fraction: float
     chat: ChatOptions = AS_GIVEN
+    environment: EnvironmentOptions | None = None
 
     @classmethod
     def of(cls, config: RunConfig, inputs: tuple[str, ...]) -> Validation:
         """The validation that a configuration asks for."""
         assert config.reward is not None and config.train.choose is not None
         return cls(
-            inputs, config.rewards[0], validation_sampling(config), config.max_failed_fraction, config.chat
+            inputs,
+            config.rewards[0],
+            validation_sampling(config),
+            config.max_failed_fraction,
+            config.chat,
+            config.environment,
         )
 
     @property
@@ -228,6 +259,7 @@ class Validation:
             self.chat,
             reward_bytes(self.reward),
             scope.account if (scope := current_scope()) else None,
+            self.environment,
         )
 
 

@@ -13,6 +13,7 @@ import math
 import signal
 import time
 from collections.abc import Callable, Mapping
+from types import SimpleNamespace
 from typing import Any, TypedDict
 
 from rayflow import errors
@@ -21,6 +22,7 @@ from rayflow.errors import ConfigError, RayflowError, RewardError
 from rayflow.redaction import redact_streams
 from rayflow.runtime.threads import event_loop_hidden
 
+ENVIRONMENTS = "environments"
 SLICE_SECONDS = 1.0
 """After this time a reply holds the rewards so far, so that the time limit applies to one call and not to a group."""
 
@@ -35,6 +37,7 @@ class Request(TypedDict):
         responses: the texts.
         first: the index of the first response within its group, for messages.
         prompt_id: for messages.
+        has_environments: whether the value `environments` lists the attributes of each episode's environment.
     """
 
     values: dict[str, Any]
@@ -43,6 +46,17 @@ class Request(TypedDict):
     responses: list[str]
     first: int
     prompt_id: str
+    has_environments: bool
+
+
+class EnvironmentState(SimpleNamespace):
+    """Stands for an environment, which has ended in another process and perhaps on another machine."""
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(
+            f"the environment has no stored attribute '{name}'. A reward function sees its public attributes that are "
+            "small JSON values and no secrets, and none of its methods. Compute anything else in its get_reward()"
+        )
 
 
 class LoadedFunction:
@@ -107,6 +121,8 @@ class LoadedFunction:
         results: list[Any] = []
         for index, response in enumerate(request["responses"] if slot else [""]):
             named = values | {name: json.loads(text) for name, text in mutable.items()}
+            if request["has_environments"]:
+                named[ENVIRONMENTS] = [EnvironmentState(**each) for each in named[ENVIRONMENTS]]
             if slot:
                 named[slot] = response
             try:

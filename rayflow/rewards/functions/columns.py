@@ -1,15 +1,17 @@
-"""The columns that a reward function may read, found in its source file. Planning a run imports no user code."""
+"""What a reward function may read, found in its source file. Planning a run imports no user code."""
 
 from __future__ import annotations
 
 import ast
 import importlib.util
+import re
 from collections.abc import Mapping
 from functools import lru_cache
 from pathlib import Path
 
 from rayflow.rewards.functions.parameters import COLUMN, ROW_NAMES, VERL_COLUMNS, VERL_NAMES
 
+_READS_REASONING = re.compile(r"think>|^\s*(?:from|import) trl\b", re.M)
 _TRANSPARENT = ("cache", "lru_cache", "no_grad", "inference_mode")
 """Decorators that are known to keep a function's parameters."""
 
@@ -26,6 +28,15 @@ def columns_read(function: str, arguments: Mapping[str, str | None]) -> tuple[st
         columns += VERL_COLUMNS
     columns += [each.removeprefix(COLUMN) for each in arguments.values() if each and each.startswith(COLUMN)]
     return tuple(dict.fromkeys(columns))
+
+
+def expects_reasoning(function: str) -> bool:
+    """Whether a function is TRL's own, or its module imports TRL or looks for <think> tags. It is not imported."""
+    module = function.partition(":")[0]
+    path = source_file(module)
+    return module.split(".")[0] == "trl" or bool(
+        path and _READS_REASONING.search(path.read_text(errors="replace"))
+    )
 
 
 def source_file(module: str) -> Path | None:

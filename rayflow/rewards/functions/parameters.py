@@ -8,6 +8,8 @@ convention `f(prompt, response)` for the first two parameters. Any other paramet
   `arguments: {completions: response}`, a TRL function receives strings for chats too.
 - `completion_ids`: the sampled token ids, with the reasoning trace and the EOS token, as in TRL. Responses from a
   file or a refresh's table are tokenized with the policy's tokenizer.
+- Of an episode, `completions` has all turns and `completion_ids` all tokens. `response` is the final answer.
+- `environments`: for each episode, an object with the public attributes that its environment had at the end.
 - `ground_truth`: that column, verl's `reward_model.ground_truth`, or the target.
 - `data_source`: that column; otherwise the row's source in a dataset mixture, or None.
 - `extra_info`: that column, or {}.
@@ -25,8 +27,9 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from rayflow.core.rows import SOURCE_COLUMN, TYPED_COLUMN, Prompt
+from rayflow.environments.episode import EpisodeStart, SampledEpisode
 from rayflow.errors import RewardError
-from rayflow.rewards.functions.calls import Request
+from rayflow.rewards.functions.calls import ENVIRONMENTS, Request
 from rayflow.rewards.verifiers.gold import is_gold_column
 
 COLUMN = "column:"
@@ -34,7 +37,7 @@ COLUMN = "column:"
 RESPONSE_NAMES = ("completions", "solution_str", "solution_strs", "response", "completion", "completion_ids")
 """The first of these that a function has receives the response. For TRL and verl, `response` is a column."""
 TOKEN_IDS = "completion_ids"
-LIST_NAMES = ("completions", "solution_strs", TOKEN_IDS)
+LIST_NAMES = ("completions", "solution_strs", TOKEN_IDS, ENVIRONMENTS)
 """A function with one of these takes all responses of a prompt at once, and every argument as a list."""
 ROW_NAMES = ("prompt", "target", "messages")
 VERL_NAMES = ("data_source", "ground_truth", "extra_info")
@@ -95,6 +98,7 @@ class Binding:
         as_turns: each response is a list with one assistant turn, as TRL passes it for a chat.
         by_position: what was filled by position alone: ("prompt" or "response") by parameter name.
         needs_ids: whether it cannot be called without the responses' token ids; None if it would not take them.
+        takes_environments: whether it receives the episodes' environments, where there are any.
     """
 
     values: dict[str, Any]
@@ -104,6 +108,7 @@ class Binding:
     as_turns: bool
     by_position: dict[str, str]
     needs_ids: bool | None = None
+    takes_environments: bool = False
 
     def request(
         self,
@@ -111,13 +116,25 @@ class Binding:
         responses: Sequence[str],
         first: int = 0,
         token_ids: list[list[int]] | None = None,
+        episodes: Sequence[SampledEpisode] = (),
+        start: EpisodeStart | None = None,
     ) -> Request:
-        """The calls for the responses from index `first` on; `token_ids` are of all responses."""
+        """The calls for the responses from index `first` on; `token_ids` and `episodes` are of all responses."""
         texts, values = list(responses[first:]), self.values
+        if start is not None and isinstance(values.get("prompts"), list):
+            values = values | {"prompts": start.messages(values["prompts"])}
+        has_environments = self.takes_environments and any(each.state is not None for each in episodes)
         if self.takes_lists:
             values = {name: [value] * len(texts) for name, value in values.items()}
             turns = [[{"role": "assistant", "content": text}] for text in texts]
+            turns = [each.turns for each in episodes[first:]] or turns
             values[self.response] = turns if self.as_turns else texts
+            if self.response == ENVIRONMENTS and not has_environments:
+                raise ParameterError(
+                    "A reward function of `environments` needs episodes from an environment.factory."
+                )
+            if has_environments:
+                values[ENVIRONMENTS] = [each.state for each in episodes[first:]]
             if token_ids is not None:
                 values[TOKEN_IDS] = token_ids[first:]
         return Request(
@@ -127,6 +144,7 @@ class Binding:
             responses=texts,
             first=first,
             prompt_id=prompt_id,
+            has_environments=has_environments,
         )
 
 
@@ -151,7 +169,10 @@ class Signature:
                 raise ParameterError(f"{self.title} has no parameter '{key}', which `arguments` names.")
         given = (key for key, source in arguments.items() if source == "response")
         known = (key for key in RESPONSE_NAMES if key in self._named and key not in arguments)
-        self._response = next(given, None) or next(known, None)
+        only_environments = (
+            parameters and parameters[0].name == ENVIRONMENTS and ENVIRONMENTS not in arguments
+        )
+        self._response = next(given, None) or next(known, ENVIRONMENTS if only_environments else None)
         self._takes_lists = self._response in LIST_NAMES
         if self._response is None and not self._candidates() and "VAR_POSITIONAL" not in self._kinds:
             raise self._no_response()
@@ -182,6 +203,8 @@ class Signature:
                 continue
             if name in offered:
                 values[name] = offered[name]
+            elif name == ENVIRONMENTS and self.is_trls:
+                values |= {} if parameter.has_default else {name: None}  # `request` fills it
             elif not parameter.has_default:
                 values[name] = self._without_column(name, prompt, columns)
         if asked is not None:
@@ -203,7 +226,17 @@ class Signature:
                 if name not in taken and name not in values
             }
         as_turns = response == "completions" and response not in self._arguments and prompt.prompt is None
-        return Binding(values, positional, response, self._takes_lists, as_turns, by_position, needs_ids)
+        takes_environments = self.is_trls and (ENVIRONMENTS in self._named or "VAR_KEYWORD" in self._kinds)
+        return Binding(
+            values,
+            positional,
+            response,
+            self._takes_lists,
+            as_turns,
+            by_position,
+            needs_ids,
+            takes_environments,
+        )
 
     @property
     def is_foreign(self) -> bool:
@@ -213,7 +246,7 @@ class Signature:
     @property
     def is_trls(self) -> bool:
         """Whether it has the signature of TRL."""
-        return self._response in ("completions", TOKEN_IDS)
+        return self._response in ("completions", TOKEN_IDS, ENVIRONMENTS)
 
     def _columns(self, prompt: Prompt) -> dict[str, Any]:
         """The row's columns, with a CSV file's numbers and booleans.

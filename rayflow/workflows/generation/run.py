@@ -58,6 +58,7 @@ def build_generation_plan(config: GenerateConfig) -> Plan:
             side="policy",
             logprobs=float(config.confidence),
             chat=config.chat,
+            environment=config.environment,
             keeps_violations=True,
         )
     ]

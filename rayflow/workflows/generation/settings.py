@@ -154,6 +154,7 @@ def _of_run(run: RunConfig, model: str, place: Place, trained: dict[str, Any]) -
         "runs_dir": str(place.absolute().parent),
         "sample": trained["sample"] | {"engine": engine},
         "reward": settings["reward"],
+        "environment": settings["environment"],
         "compute": {
             key: settings["compute"][key] for key in ("runner", "address", "sample", "score", "nodes")
         },
