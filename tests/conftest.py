@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import math
 import os
 import shutil
 import tempfile
@@ -45,6 +46,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """See rayflow/docs/contribute.md."""
     parser.addoption("--all", action="store_true", help="run every test, whatever its markers")
     parser.addoption("--turn", type=int, help="run only this share of the selected slow and chaos tests")
+    parser.addoption(
+        "--deadline", type=float, default=math.inf, help="with --turn: a Unix time (see tests/rotation.py)"
+    )
     parser.addoption("--store-durations", action="store_true", help="update tests/durations.json")
 
 
@@ -62,7 +66,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption("--store-durations"):
         config.pluginmanager.register(Recorder(durations))
     if config.getoption("--turn") is not None:
-        config.pluginmanager.register(Rotation(config.getoption("--turn")))
+        config.pluginmanager.register(Rotation(config.getoption("--turn"), config.getoption("--deadline")))
     if config.getoption("--all"):
         config.option.markexpr = ""
 
@@ -98,7 +102,7 @@ def commands_built_once() -> Iterator[None]:
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     """A worker takes consecutive tests of one file, which share fixtures.
 
-    `--dist loadfile` would pull a file's long tests forward to its slow test, into the time of the rotation.
+    `--dist loadfile` would pull a file's slow test forward to its long tests, ahead of those that always run.
     """
     from xdist.scheduler import LoadScopeScheduling
 

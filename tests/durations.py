@@ -14,6 +14,8 @@ import pytest
 
 QUICK_SECONDS = 0.3
 """On the machine of rayflow/docs/evidence.md, beside a second worker."""
+HEAVY_SECONDS = 20
+"""A file with such a test is marked `heavy` (see `rotation`)."""
 
 
 def names(nodeid):
@@ -36,6 +38,8 @@ class Durations:
         is_placed = any(mark.name in ("quick", "slow", "chaos") for mark in item.iter_markers())
         if self._of(item) >= QUICK_SECONDS and not is_placed:
             item.add_marker(pytest.mark.long)
+        if max(self._seconds.get(names(item.nodeid)[0], {}).values(), default=0) >= HEAVY_SECONDS:
+            item.add_marker(pytest.mark.heavy)
 
     @pytest.hookimpl(trylast=True)
     def pytest_collection_modifyitems(self, config, items):
