@@ -30,12 +30,16 @@ NUM_IMITATED = 4
 """Right answers per prompt that are imitated by default: with all of them, easy prompts would outweigh hard ones."""
 
 EPISODE_TOKENS = 1024
+EPISODE_SHARDS = 8
+"""Shards in flight: each one waits for its slowest episode, and the others keep the engine busy meanwhile."""
 _REWARD: TypeAdapter[KindOptions | None] = TypeAdapter(RewardOptions)
 
 
 def with_episode_defaults(data: dict[str, Any]) -> dict[str, Any]:
     """The settings of a run with an environment: room for several turns, and the environment's own reward."""
-    environment, sample = data["environment"], data.get("sample") or {}
+    environment, sample, compute = data["environment"], data.get("sample") or {}, data.get("compute") or {}
+    if isinstance(compute, dict) and isinstance(pool := compute.get("sample") or {}, dict):
+        data = data | {"compute": compute | {"sample": {"in_flight": EPISODE_SHARDS} | pool}}
     if isinstance(environment, dict) and environment.get("factory"):
         data = {"reward": "environment"} | data
     return data | {"sample": {"max_tokens": EPISODE_TOKENS} | sample} if isinstance(sample, dict) else data

@@ -265,7 +265,8 @@ class PoolOptions(Options):
             one core and no GPU may use all cores at a lower priority. A worker that runs alone also uses all cores.
         num_gpus: GPUs per worker, all on one node; fractions share a GPU. On Ray, a worker with 0 sees no GPU.
             If another pool has GPUs, a pool with a model of 400M parameters or more must set this, if only to 0.
-        in_flight: shards that one worker processes concurrently. If unset, 2 for a judge's workers and 1 otherwise.
+        in_flight: shards that one worker processes concurrently. If unset, 2 for a judge's workers, 8 for the
+            samplers of a run with an environment, and 1 otherwise.
             In an evaluation, shards with up to about 512 responses in total count as one.
         resources: custom Ray resources per worker, which pin it to the nodes that have them.
     """

@@ -36,6 +36,7 @@ NAMES = (
     "verify",
     "driver",
     "endpoint",
+    "episodes",
     "judge",
     "view",
 )

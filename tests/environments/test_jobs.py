@@ -75,7 +75,7 @@ def test_a_job_trains_on_the_sampled_tokens_alone_and_is_evaluated_with_its_tool
     known = np.isfinite(row.ref_logprobs)
     assert known.sum() >= 3 and np.allclose(row.ref_logprobs[known], before[known], atol=1e-2)
     assert all((after - before)[chosen] > (after - before)[rejected] for chosen, rejected in row.pairs)
-    for stage in ("eval-sample-sft", "eval-sample"):
+    for stage in ("eval-sample-sft", "eval-sample-policy"):
         assert read_episode(stored(tmp_path, [stage], Episodes)[0].episodes[0]).turns[1]["content"] == "3"
 
 

@@ -73,6 +73,7 @@ class Looked:
         notes: what the dry run says about the rewards' use of its columns.
         doubts: warnings about the method's use of the training data.
         ranker: the stage that encodes its pairs, where a ranker is trained.
+        shown: its first row with the environment's tools, which the dry run shows in place of the samples.
     """
 
     source: PromptSource
@@ -85,6 +86,7 @@ class Looked:
     notes: tuple[str, ...] = ()
     doubts: tuple[str, ...] = ()
     ranker: RankerEncodeStage | None = None
+    shown: Prompt | None = None
     returns_all_rows: bool = False
     max_model_len: int | None = None
 
@@ -297,7 +299,9 @@ def data_findings(looked: Sequence[Looked]) -> Iterator[Finding]:
         if each.ranker is not None:
             yield from _comparison_findings(each.ranker, each.survey)
         else:
-            yield from _sample_findings(each.survey.samples, each.model, each.chat)
+            yield from _sample_findings(
+                [each.shown] if each.shown else each.survey.samples, each.model, each.chat
+            )
             yield from _indented(unreadable(each))
 
 

@@ -25,7 +25,7 @@ def check_environment(plan: Plan, looked: Sequence[Looked]) -> list[Looked]:
     """Reset the environment with the first row. No tool is called, since a call may have side effects.
 
     Returns:
-        `looked`, whose first source has a note on the tools.
+        `looked`, whose first source has a note on the tools, and shows that row as the model will read it.
 
     Raises:
         ModelError: the chat template has no tools.
@@ -59,7 +59,9 @@ def check_environment(plan: Plan, looked: Sequence[Looked]) -> list[Looked]:
     )
     note = f"The model may call {', '.join(names)}. With their definitions, the first prompt has {num_tokens:,} tokens."
     doubts = (unread,) if description.has_reward and plan.checks.rewards and not is_read else ()
-    result[place] = replace(source, notes=(*source.notes, note), doubts=(*source.doubts, *doubts))
+    result[place] = replace(
+        source, shown=opening.prompt, notes=(*source.notes, note), doubts=(*source.doubts, *doubts)
+    )
     return result
 
 

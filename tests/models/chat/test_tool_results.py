@@ -24,7 +24,7 @@ STOPS = {
     "llama3_2": "<|eot_id|>",
     "glm4moe": "<|observation|>",
     "glm4_7": "<|observation|>",
-    "mistral_v3": "</s>",
+    "mistral_medium_3_5": "</s>",
     "gemma4": "<|tool_response>",
 }
 """The token with which each model ends a turn that calls a tool."""
