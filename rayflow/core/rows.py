@@ -148,6 +148,11 @@ class Responses(Prompt):
         return never_answered(self._reasons)
 
     @property
+    def failed(self) -> np.ndarray:
+        """[n] bool, which of the unfinished ones are episodes that failed."""
+        return _ended_by(FAILED, self._reasons)
+
+    @property
     def _reasons(self) -> tuple[str, ...]:
         return self.finish_reasons or ("stop",) * len(self.responses)
 

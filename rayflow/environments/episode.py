@@ -9,7 +9,7 @@ from typing import Any, Literal
 
 Ending = Literal["answer", "max_turns", "max_tokens", "malformed call", "timeout", "crash"]
 FAILED_ENDINGS: tuple[Ending, ...] = ("malformed call", "timeout", "crash")
-"""No reward is asked about such an episode. It gets less than the worst of its prompt's others."""
+"""No reward is asked about such an episode. It gets at most 0, and no more than its prompt's worst answer."""
 
 
 @dataclass(frozen=True)

@@ -7,12 +7,24 @@ import pytest
 
 import rayflow
 from rayflow.config import RunConfig
-from rayflow.core.rows import Candidates, ComponentScores, Episodes, PreferencePairs, Reference, Scores
+from rayflow.core.options import build
+from rayflow.core.rows import (
+    Answered,
+    Candidates,
+    ComponentScores,
+    Episodes,
+    PreferencePairs,
+    Reference,
+    Scores,
+)
 from rayflow.core.schema import view
 from rayflow.environments.episode import read_episode
 from rayflow.errors import ConfigError, ModelError, StageError
 from rayflow.pipeline.stages.base import read_rows
+from rayflow.pipeline.stages.evaluate import on_one_scale
+from rayflow.pipeline.stages.rubric import CriterionWeights
 from rayflow.plans.stored import open_plan
+from rayflow.rewards.rule import RuleReward
 from rayflow.storage.artifact import each_shard
 from tests.environments.scripted import call, job, prompt
 
@@ -120,3 +132,20 @@ def test_a_model_without_tools_is_refused(tmp_path, tiny_model):
 def test_settings_that_cannot_work_are_refused(tmp_path, more, message):
     with pytest.raises(ConfigError, match=message):
         rayflow.run(job(tmp_path, "model", rows_of(RIGHT), TOOLS, reward=function("is_three")) | more)
+
+
+@pytest.mark.parametrize(
+    ("other", "ending", "expected"),
+    [(1.0, "stop", (0, 1)), (0.0, "stop", (0, 0)), (-3.0, "stop", (-3, -3)), (np.nan, "failed", (0, 0))],
+)
+def test_a_failed_episode_never_earns_the_other_models_reward(other, ending, expected):
+    def side(reward, reason):
+        asked = {"prompt_id": "a", "prompt": "a", "messages": (), "target": None, "token_ids": (np.ones(1),)}
+        return view(Answered, CriterionWeights)(
+            **asked, responses=("",), finish_reasons=(reason,), rewards=np.array([reward])
+        )
+
+    reward = build("reward", RuleReward.Config(function=f"{MODULE}:is_three"))
+    ((policy, baseline),) = on_one_scale([(side(np.nan, "failed"), side(other, ending))], reward)
+    assert (*policy.rewards, *baseline.rewards) == pytest.approx(expected)
+    assert policy.rewards <= baseline.rewards

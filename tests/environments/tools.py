@@ -101,10 +101,6 @@ def is_three(response):
     return float(response == "3")
 
 
-def likes_silence(response):
-    return -float(len(response))
-
-
 def of_turns(prompts, completions, completion_ids, environments, **columns):
     assert prompts[0][-1]["content"].endswith(f"Start {environments[0].start}.")
     assert min(map(min, completion_ids)) >= 0

@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+import numpy as np
+
 from rayflow.config import EvaluationOptions
 from rayflow.config.evaluate import IntervalOptions
 from rayflow.core.options import KindOptions, build
@@ -25,6 +27,9 @@ from rayflow.rewards.by_task import is_verified
 from rayflow.runtime.activity import counted_call
 from rayflow.sources.holdout import units_of
 from rayflow.storage.artifact import Artifact, each_shard
+
+_TRACE = 1e-30
+"""A reward so little below 0 counts as 0: a failed episode ties with a wrong answer."""
 
 
 @dataclass(kw_only=True)
@@ -119,9 +124,16 @@ def on_one_scale(pairs: Sequence[tuple[Answered, Answered]], reward: Any) -> lis
 
 
 def _on_one_scale(policy: Answered, baseline: Answered, reward: Any) -> tuple[Answered, Answered] | None:
-    """See `comparable`."""
-    unfinished = policy.unfinished, baseline.unfinished
+    """See `comparable`. A failed episode gets at most 0, so that failing lowers the mean reward too."""
+    sides, unfinished = (policy, baseline), (policy.unfinished, baseline.unfinished)
     rewards = comparable((policy.rewards, baseline.rewards), unfinished, is_verified(reward, policy))
+    if any(side.failed.any() for side in sides):
+        found = rewards or (np.zeros(len(policy.rewards)), np.zeros(len(baseline.rewards)))
+        own, other = (
+            np.where(side.failed & (each > -_TRACE), 0.0, each)
+            for side, each in zip(sides, found, strict=True)
+        )
+        rewards = own, other
     return rewards and (replace(policy, rewards=rewards[0]), replace(baseline, rewards=rewards[1]))
 
 

@@ -205,6 +205,12 @@ class ScoreStage(ShardStage):
         if (warning := dropped_criteria(row.prompt_id, assessments)) and not self._has_warned:
             self._has_warned = True
             notify(warning)
+        if (
+            FAILED in row.finish_reasons
+        ):  # just below the worst answer would be nearly right where all answers are
+            found = replace(
+                found, rewards=np.where(row.failed, np.minimum(found.rewards, 0.0), found.rewards)
+            )
         return self._scores(row, found, assessments)
 
     def _scores(self, row: Responses, scoring: Scoring, assessments: Assessments = ()) -> Scores:
