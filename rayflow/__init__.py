@@ -5,6 +5,7 @@ For example::
     import rayflow
 
     run = rayflow.run("mine.yaml", overrides={"select.beta": 0.3})  # resumes if it was interrupted
+    run = rayflow.run("mine.yaml", overrides={"prompts.train": frame, "reward": my_function})
     run = rayflow.open("runs/quickstart")
     run.summary["evaluation"]["win_rate"]
     run.pairs().to_pandas()

@@ -7,13 +7,15 @@ with every other one of the package.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import date as Date
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
+from rayflow.errors import RayflowError
 from rayflow.storage.paths import Place, local
 from rayflow.storage.variables import typed_place
 
@@ -23,11 +25,14 @@ if TYPE_CHECKING:
     from numpy.typing import ArrayLike
 
     from rayflow.config import JobConfig
+    from rayflow.workflows.objects import Objects
     from rayflow.workflows.refresh.history import Entry
 
 _Config = TypeVar("_Config", bound="JobConfig")
 Overrides = Mapping[str, Any] | Sequence[str]
 """{"select.beta": 0.3}, or as the command line takes them: ["select.beta=0.3", "@other.yaml"]."""
+Table = Any
+"""A pandas DataFrame, a `datasets.Dataset`, an Arrow table, or a list of rows or of prompts."""
 
 
 def run(
@@ -45,6 +50,13 @@ def run(
 
     Call it again to resume after an interruption: finished work is kept, and a finished run returns at once. In a
     script, call it under `if __name__ == "__main__":`, since engines may start processes that import the script.
+
+    In a dictionary and in `overrides`, a reward can be a function, or a list of functions to add up. A dataset can be
+    a DataFrame, a `datasets.Dataset` or a list of rows. For example::
+
+        rayflow.run({"name": "short", "model": "Qwen/Qwen3-0.6B", "prompts": frame, "reward": brevity})
+
+    Both are stored as files in `<runs_dir>/.inputs`, so the job also resumes from another process.
 
     Args:
         config: a YAML file, its settings as a dictionary, or a run directory (or a `Run`) to resume.
@@ -71,8 +83,8 @@ def run(
     from rayflow.results.result import keeps_start, result_run
     from rayflow.workflows import job
 
-    with _working(quiet):
-        settings = _settings(config, overrides, RunConfig)
+    with _working(quiet), _objects(config, overrides, quiet, dry_run, has_splits=True) as objects:
+        settings = _settings(objects.replaced(config), objects.replaced(overrides), RunConfig)
         job.run(settings, force, dry_run, only, until, retry_failed)
         # Programs with a fixed number of rounds look for the stages in `Run.folder`.
         is_whole = settings.rounds.num == "auto" or keeps_start(settings.root)
@@ -108,7 +120,8 @@ def evaluate(
     from rayflow.plans.evaluation import evaluation_config
     from rayflow.workflows import job
 
-    with _working(quiet):
+    with _working(quiet), _objects(config, overrides, quiet, dry_run) as objects:
+        config, overrides = objects.replaced(config), objects.replaced(overrides)
         if isinstance(config, Mapping):
             settings = _settings(config, overrides, EvaluateConfig)
         elif not (place := typed_place(config)).is_dir() and schema_of(place) is RunConfig:
@@ -145,43 +158,53 @@ def train_reward(
     from rayflow.config.reward import RewardConfig
     from rayflow.workflows import job
 
-    with _working(quiet):
-        settings = _settings(config, overrides, RewardConfig)
+    with _working(quiet), _objects(config, overrides, quiet, dry_run, has_splits=True) as objects:
+        settings = _settings(objects.replaced(config), objects.replaced(overrides), RewardConfig)
         job.run_other(settings, force, dry_run, retry_failed)
         return Run(settings.root)
 
 
 def generate(
     source: str | os.PathLike[str] | Place,
-    data: str | os.PathLike[str],
-    output: str | os.PathLike[str],
+    data: str | os.PathLike[str] | Table,
+    output: str | os.PathLike[str] | None = None,
     overrides: Overrides = (),
     *,
     retry_failed: bool = False,
     quiet: bool = False,
-) -> Place:
+) -> Place | Table:
     """Add a model's response to every row of a table. Call it again to resume.
 
     Args:
         source: a run directory (or a `Run`), a nightly table, or any model.
-        data: the table, in any format that a run reads.
-        output: a .csv, .jsonl, .parquet or .xlsx file.
-        overrides: settings to change, such as {"sample.max_tokens": 64}.
+        data: the table, in any format that a run reads; or a DataFrame, a `datasets.Dataset` or a list of rows.
+        output: a .csv, .jsonl, .parquet or .xlsx file. A table in memory needs none.
+        overrides: settings to change, such as {"sample.max_tokens": 64}. The `reward` for `best` can be a function.
         retry_failed, quiet: as for `rayflow.run`.
 
     Returns:
-        The file.
+        The file. Without `output`, a copy of `data`, of the same type, with the added columns.
 
     Raises:
         RayflowError: as `rayflow.run`.
     """
     from rayflow.config.load import as_overrides
+    from rayflow.errors import ConfigError
+    from rayflow.sources.in_memory import store_table
+    from rayflow.workflows.generation.in_memory import OUTPUT, generated
     from rayflow.workflows.generation.run import run_generation
     from rayflow.workflows.generation.settings import generation_config
 
     name = os.fspath(source) if isinstance(source, Run) else str(source)
-    with _working(quiet):
-        config = generation_config(name, str(data), str(output), as_overrides(overrides))
+    is_file = isinstance(data, str | Place | os.PathLike)
+    if is_file and output is None:
+        raise ConfigError('Name the file to write, as in generate(source, "new.csv", "answers.csv").')
+    with _working(quiet), _objects(name, overrides, quiet) as objects:
+        path = data if is_file else store_table(data, objects.runs_dir(), "data")
+        changes = as_overrides(objects.replaced(overrides))
+        config = generation_config(name, str(path), str(output or OUTPUT), changes)
+        if output is None:
+            return generated(config, data, retry_failed)
         run_generation(config, retry_failed=retry_failed)
         return typed_place(config.output)
 
@@ -251,6 +274,8 @@ def open(folder: str | os.PathLike[str] | Place) -> Run:
 class Run:
     """A run directory. Every call reads it again, and so reflects the run's current progress.
 
+    A notebook displays its verdict and its curve.
+
     Attributes:
         folder: where the run is stored. A `Run` stands for this path wherever Python takes one.
     """
@@ -259,6 +284,25 @@ class Run:
 
     def __fspath__(self) -> str:
         return str(self.folder)
+
+    def _repr_html_(self) -> str | None:
+        """For a notebook: the verdict and the curve. None leaves the display to `repr`."""
+        from rayflow.report.notebook import notebook_html
+        from rayflow.results.result import history_of_round
+
+        runs = [self, Run(self.folder.parent)] if history_of_round(self.folder) else [self]
+        try:
+            return notebook_html([each._page() for each in runs])
+        except (RayflowError, OSError):  # a dry run has no directory, and a generation has no report
+            return None
+
+    def _repr_pretty_(self, printer: Any, cycle: bool) -> None:
+        """For IPython in a terminal: the verdict."""
+        from rayflow.report.notebook import lead_of
+
+        printer.text(repr(self))
+        with suppress(RayflowError, OSError):
+            printer.text(f"\n{lead_of(self._page())}")
 
     @property
     def model(self) -> Path:
@@ -468,38 +512,69 @@ def rejection_sample(
 
 
 def score(
-    reward: Mapping[str, Any] | str,
-    row: Mapping[str, Any],
-    responses: Sequence[str],
+    reward: Mapping[str, Any] | str | Callable[..., Any] | Sequence[Any],
+    row: Mapping[str, Any] | Table,
+    responses: Sequence[str] | Sequence[Sequence[str]],
     *,
     model: str | None = None,
 ) -> np.ndarray:
-    """Score responses to one row of data, as a run would.
+    """Score responses to one row of data, or to each row of a table, as a run would.
 
     For example::
 
         rayflow.score({"kind": "math"}, {"question": "What is 2 + 3?", "answer": "5"}, ["#### 5", "#### 6"])
+        frame["reward"] = rayflow.score(brevity, frame, frame["response"])
 
     The reward stays set up for later calls, and is closed when Python exits.
 
     Args:
-        reward: the block `reward` of a configuration, or the name of a kind.
-        row: a row as in a data file.
-        responses: n texts. None of them counts as truncated. A reasoning trace is separated from the answer.
+        reward: the block `reward` of a configuration, the name of a kind, a function, or a list of functions to add
+            up. A function is called in this process, without a time limit, unless its block sets `timeout_s`.
+        row: a row as in a data file; or p rows as a DataFrame, a `datasets.Dataset` or a list.
+        responses: n texts; for p rows, one text for each row, or n texts for each. None of them counts as truncated.
+            A reasoning trace is separated from the answer.
         model: the policy, whose tokenizer gives `completion_ids` to a function that reads them.
 
     Returns:
-        [n] float64. NaN where there is no reward, such as for a row without a gold answer or a response on which a
-        function fails; a warning gives the reason.
+        float64 in the shape of `responses`: [n], [p] or [p, n]. NaN where there is no reward, such as for a row
+        without a gold answer or a response on which a function fails; a warning gives the reason.
 
     Raises:
         ConfigError: the reward cannot be used.
         DataError: the row cannot be read, or a response is not a string.
         RewardError: a parameter of a reward function cannot be filled from the row.
     """
-    from rayflow.pipeline.score_row import score_row
+    import numpy as np
 
-    return score_row(reward, row, responses, model)
+    from rayflow.pipeline.score_row import score_row
+    from rayflow.sources.in_memory import as_row, rows_with_responses
+    from rayflow.workflows.objects import in_this_process
+
+    block = in_this_process(reward)
+    if (single := as_row(row)) is not None:
+        return score_row(block, single, responses, model)
+    pairs, shape = rows_with_responses(row, responses)
+    rewards = np.empty(shape)
+    for index, (each, texts) in enumerate(pairs):
+        rewards[index : index + 1] = score_row(block, each, texts, model)
+    return rewards
+
+
+@contextmanager
+def _objects(
+    config: Any, overrides: Overrides, quiet: bool, dry_run: bool = False, has_splits: bool = False
+) -> Iterator[Objects]:
+    """What stores the functions and tables of a job. Those of a dry run are deleted after it."""
+    from rayflow.workflows.objects import Objects, runs_dir_of
+
+    with ExitStack() as stack:
+
+        def runs_dir() -> Place:
+            if dry_run:
+                return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="rayflow-dry-run-")))
+            return runs_dir_of(config, overrides)
+
+        yield Objects(runs_dir, has_splits, quiet and not dry_run)
 
 
 def _settings(

@@ -38,10 +38,11 @@ from rayflow.cli.options import (
     console,
     json_stdout,
 )
-from rayflow.core.formatting import verbatim
+from rayflow.core.formatting import percent, reward, verbatim
 
 if TYPE_CHECKING:
     from rayflow.cluster.job_server import Job
+    from rayflow.results.run_list import StoredRun
     from rayflow.storage.paths import Place
     from rayflow.submission import Submission, SubmittedJob
 
@@ -157,7 +158,8 @@ def jobs(
     runs_dir: Annotated[
         Any,
         PlaceOption(
-            metavar="DIR", help="List the runs in this directory or bucket, without contacting a cluster."
+            metavar="DIR",
+            help="List the runs in this directory or bucket, with their scores and the settings in which they differ.",
         ),
     ] = None,
     as_json: AsJson = False,
@@ -311,12 +313,43 @@ def _list_runs(runs_dir: Place, as_json: bool) -> None:
     if as_json:
         typer.echo(json.dumps([asdict(run) for run in found], indent=2))
     elif found:
-        rows = [
-            (run.name, run.command, run.state, run.stage or "-", _local_time(run.updated)) for run in found
-        ]
-        _print_table(("name", "command", "state", "stage", "updated"), rows)
+        headings = ("name", "command", "state", "verdict", "reward", "win rate", "updated")
+        _print_table(headings, map(_run_cells, found))
+        _print_differences(found)
     else:
         typer.echo(f"No runs in {runs_dir}.")
+
+
+def _run_cells(run: StoredRun) -> tuple[str, ...]:
+    before, after = run.baseline_reward, run.policy_reward
+    rewards = "-" if after is None else f"{reward(before, after)} → {reward(after, before)}"
+    return (
+        run.name,
+        run.command,
+        f"{run.state} in {run.stage}" if run.stage else run.state,
+        run.verdict or "-",
+        f"{rewards} (validation)" if run.scored_on == "validation" else rewards,
+        "-" if run.win_rate is None else percent(run.win_rate, 0),
+        _local_time(run.updated),
+    )
+
+
+def _print_differences(runs: Sequence[StoredRun]) -> None:
+    """A row for each value of a setting, so that the table stays narrow with any number of runs."""
+    values: dict[str, dict[str, list[str]]] = {}
+    for run in runs:
+        for key, value in run.settings.items():
+            text = json.dumps(value, ensure_ascii=False)  # escapes line breaks and a terminal's control codes
+            text = text[1:-1] if isinstance(value, str) and value else text
+            values.setdefault(key, {}).setdefault(text, []).append(run.name)
+    rows = [
+        ("" if index else key, text, ", ".join(names))
+        for key, by_value in values.items()
+        for index, (text, names) in enumerate(by_value.items())
+    ]
+    if rows:
+        typer.echo()
+        _print_table(("setting that differs", "value", "runs"), rows)
 
 
 def _saved_log(runs_dir: Place, job_id: str) -> str:

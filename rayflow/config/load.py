@@ -30,11 +30,13 @@ from rayflow.errors import ConfigError
 from rayflow.migrate.settings import has_history, respelled
 from rayflow.redaction import hide
 from rayflow.runtime.secrets import secret_settings, shown
+from rayflow.sources.in_memory import is_table_object
 from rayflow.storage import overlay
 from rayflow.storage.bounded_yaml import MAX_DEPTH, BoundedLoader, YamlLimitError
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bundled import provided
 from rayflow.storage.encoding import read_text
+from rayflow.storage.inputs import relocated
 from rayflow.storage.paths import Place, as_place, is_url
 from rayflow.storage.variables import expand_variables, typed_place
 from rayflow.training.memory import CHOSEN
@@ -161,7 +163,11 @@ def load_config(
             names the file and every offending key, or the command that the file is for.
     """
     file = typed_place(path)
-    data = verbatim(read_settings(file)) if stored else reduce(_merge, _layers(file, typed=True))
+    data = (
+        verbatim(relocated(read_settings(file), file))
+        if stored
+        else reduce(_merge, _layers(file, typed=True))
+    )
     held = secret_settings(data) if stored else []
     data = overridden(data, overrides)
     if stored and data.get("runs_dir") == str(file.absolute().parent.parent):  # where it lies, `$` or not
@@ -388,7 +394,7 @@ def plain(value: Any, depth: int = 0) -> Any:
     """Settings from Python as a YAML file would give them: paths are texts, numpy's numbers are Python's.
 
     Raises:
-        ConfigError: they are too deep.
+        ConfigError: they are too deep, or hold a function or a table.
     """
     if depth > MAX_DEPTH:
         raise ConfigError(
@@ -402,6 +408,16 @@ def plain(value: Any, depth: int = 0) -> Any:
         return str(value)
     if isinstance(value, os.PathLike):
         return os.fspath(value)
+    if callable(value):
+        raise ConfigError(
+            f"The settings hold the Python object {getattr(value, '__name__', type(value).__name__)}. Only the reward "
+            'of rayflow.run, evaluate, generate and score can be one. Define it in a module, and write "module:name".'
+        )
+    if is_table_object(value) and not hasattr(value, "tolist"):
+        raise ConfigError(
+            f"The settings hold a {type(value).__name__}. Only a dataset of rayflow.run, evaluate, train_reward and "
+            "generate can be one, such as prompts.train. Write it with to_parquet, and give the path."
+        )
     return value.tolist() if hasattr(value, "tolist") else value
 
 

@@ -104,7 +104,9 @@ class Shelf:
         for run, artifact in candidates.items():
             if artifact.changes(plan.identities[name]):  # such as the order of a schema's keys
                 continue
-            if not artifact.committed or (policy != "ignore" and CurrentCode(policy).changes_in(artifact)):
+            if not artifact.committed or (
+                policy != "ignore" and CurrentCode(policy, plan.config).changes_in(artifact)
+            ):
                 continue
             theirs = self._runs[run]
             if all(own.name in theirs and same_making(theirs[own.name], own) for own in inputs):

@@ -102,7 +102,7 @@ def _check_code_of_scores(old: Plan, plan: Plan) -> None:
     """Refuse scores that the user's code made before it was edited: selecting again loads no reward."""
     if (policy := plan.config.on_code_change) == "ignore":
         return
-    code, root = CurrentCode(policy), old.config.root
+    code, root = CurrentCode(policy, plan.config), old.config.root
     for stage in (name for name in old.shared if name in plan.stages):
         if changes := code.changes_in(old.artifacts[stage]):
             raise ArtifactError(

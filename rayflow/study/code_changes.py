@@ -13,7 +13,7 @@ from rayflow.study.configs import Study
 
 def edited_stages(study: Study) -> dict[Place, Changes]:
     """The directories of the stages whose code has changed since they were begun."""
-    config, code = study.config, CurrentCode(study.config.on_code_change)
+    config, code = study.config, CurrentCode(study.config.on_code_change, study.config)
     runs = [f"rows/{name}/seed-{seed}{end}" for name, seed in _rows(study) for end in ("", "-evaluation")]
     runs += ["*", *(f"gold/{name}/candidates" for name in config.all_rows)]
     stages = (path.parent for run in runs for path in config.root.glob(f"{run}/[0-9][0-9]-*/{CODE}"))
@@ -54,12 +54,12 @@ def check_study_code(study: Study) -> dict[Place, Changes]:
     return stages
 
 
-def accept_code(stages: dict[Place, Changes]) -> None:
+def accept_code(study: Study, stages: dict[Place, Changes]) -> None:
     """Store today's digests in these stages."""
-    code = CurrentCode("ignore")
+    code = CurrentCode("ignore", study.config)
     for artifact in map(Artifact, stages):
         stored = artifact.stored_code
-        artifact.code = stored | code.of(list(stored))
+        artifact.code = stored | code.of_stored(stored)
         artifact.store_code()
 
 

@@ -97,7 +97,7 @@ class StudyRun:
         study = self._study
         edited = check_study_code(study)
         if study.config.on_code_change == "ignore":
-            accept_code(edited)
+            accept_code(study, edited)
             return
         for name, seed in edited_rows(study, edited):
             result_path(study.config.root, name, seed).unlink(missing_ok=True)

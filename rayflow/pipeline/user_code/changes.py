@@ -14,12 +14,20 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from rayflow.config import JobConfig
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.retry.failures import stopped_stages
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.train import TrainStage
-from rayflow.pipeline.user_code.digests import UserCode, changed_modules, read_user_code, targets_in
+from rayflow.pipeline.user_code.digests import (
+    UserCode,
+    changed_modules,
+    files_in,
+    names_a_file,
+    read_user_code,
+    targets_in,
+)
 from rayflow.storage.artifact import Artifact, CodeDigests
 
 Changes = dict[str, list[str]]
@@ -33,9 +41,11 @@ class CurrentCode:
 
     Args:
         on_code_change: the job's setting.
+        config: the job's, which has the paths of the functions that are named by their files.
     """
 
-    def __init__(self, on_code_change: str) -> None:
+    def __init__(self, on_code_change: str, config: JobConfig | None = None) -> None:
+        self._files = {} if config is None else files_in(config.model_dump(mode="json"))
         self._check_imported = on_code_change != "ignore"
         self.known: dict[str, UserCode] = {}
 
@@ -44,13 +54,17 @@ class CurrentCode:
         targets = targets_in(settings)
         for target in targets:
             if target not in self.known:
-                self.known[target] = read_user_code(target, self._check_imported)
+                self.known[target] = read_user_code(target, self._check_imported, self._files.get(target))
         return {target: found for target in targets if (found := self.known[target].digests)}
 
     def changes_in(self, artifact: Artifact) -> Changes:
         """What has changed since a stage was begun."""
         stored = artifact.stored_code
-        return changed_modules(stored, self.of(list(stored)))
+        return changed_modules(stored, self.of_stored(stored))
+
+    def of_stored(self, stored: CodeDigests) -> CodeDigests:
+        """Today's digests of a stage's code, without the files that the job no longer names."""
+        return self.of([target for target in stored if target in self._files or not names_a_file(target)])
 
 
 def changes_in_words(changes: Iterable[Mapping[str, list[str]]]) -> str:
@@ -104,7 +118,7 @@ def check_code(plan: Plan, force: Iterable[str] = (), only: Collection[str] | No
         ConfigError: a forced stage is unknown, or this process has imported an earlier version of the code.
     """
     policy, forced = plan.config.on_code_change, plan.dependents(force)
-    code = CurrentCode(policy)
+    code = CurrentCode(policy, plan.config)
     digests = {name: own for name, stage in plan.stages.items() if (own := code.of(stage.identity()))}
     changes = {
         name: found

@@ -71,11 +71,16 @@ def describe(root: object, module: str) -> tuple[list[str], list[tuple[str, Chai
 
     Variables that the code itself changes, such as counters and caches, are left out.
     """
-    first = _Description(module, frozenset())
-    first.run(root)
-    second = _Description(module, frozenset({*first.mutated, "__file__"}))
-    second.run(root)
-    return second.lines, second.roots
+    description = _Description(module, changed_variables(root, module) | {"__file__"})
+    description.run(root)
+    return description.lines, description.roots
+
+
+def changed_variables(root: object, module: str = "__main__") -> frozenset[str]:
+    """The names of the variables and attributes that an object's code changes."""
+    description = _Description(module, frozenset())
+    description.run(root)
+    return frozenset(description.mutated)
 
 
 class _Description:
