@@ -54,7 +54,9 @@ def command(*words: str) -> str:
 
 
 @pytest.mark.long
-def test_an_edited_function_is_noticed_and_an_unchanged_one_is_not_paid_again(settings: dict, cell: Cell) -> None:
+def test_an_edited_function_is_noticed_and_an_unchanged_one_is_not_paid_again(
+    settings: dict, cell: Cell
+) -> None:
     run = rayflow.run(settings, until="score", quiet=True)
     before = stamps(run)
     assert scales(run) == {2}
@@ -111,6 +113,7 @@ def test_objects_are_found_wherever_a_reward_or_a_dataset_stands(cell: Cell, tmp
     function, replaced = cell(CELL)["longer"], Objects(lambda: tmp_path, has_splits=True).replaced
     files = [{"path": "a.jsonl", "weight": 2}, {"path": "b.jsonl", "wieght": 1}]
     unchanged = {"prompts": {"train": files, "evaluation": ["a.csv"]}, "sample.stop": ["a"], "reward": "math"}
+    unchanged |= {"select": {"kind": "mine:Mine", "data": ["a"], "members": ["b"]}}
     assert replaced(unchanged) == unchanged
     found = replaced(
         {
@@ -120,10 +123,17 @@ def test_objects_are_found_wherever_a_reward_or_a_dataset_stands(cell: Cell, tmp
             "evaluate.rewards.second": {"function": json.dumps, "verifier": True},
         }
     )
-    assert [Path(each["path"]).name for each in found["prompts.train"]] == ["train-0.parquet", "train-1.jsonl"]
+    assert [Path(each["path"]).name for each in found["prompts.train"]] == [
+        "train-0.parquet",
+        "train-1.jsonl",
+    ]
     assert json.loads(Path(found["prompts.evaluation"]["path"]).read_text())["prompt"] == "Fix it"
     assert [each.get("name") for each in found["reward"]["members"]] == ["longer", "longer_2", None]
-    assert found["evaluate.rewards.second"] == {"kind": "function", "function": "json:dumps", "verifier": True}
+    assert found["evaluate.rewards.second"] == {
+        "kind": "function",
+        "function": "json:dumps",
+        "verifier": True,
+    }
 
 
 def test_a_stored_table_has_the_rows_that_were_given(tmp_path: Path) -> None:
@@ -134,7 +144,7 @@ def test_a_stored_table_has_the_rows_that_were_given(tmp_path: Path) -> None:
     assert read(pd.DataFrame(ROWS).set_index("bonus")[::-2]) == ROWS[::-2]
     mixed = [{"q": "a", "gold": {"x": 1}, "answer": 7}, {"q": None, "gold": {"y": 0.5}, "answer": "seven"}]
     assert read(pd.DataFrame(mixed)) == mixed
-    assert read(["Hi"]) == read(pd.Series(["Hi"])) == [{"prompt": "Hi"}]
+    assert read(["Hi"]) == read(pd.Series(["Hi"])) == read(pd.Series(["Hi"]).values) == [{"prompt": "Hi"}]
     for table, message in (([], "has no rows"), ([1], "Row 1 of data"), (iter(ROWS), "Pass a DataFrame")):
         with pytest.raises(DataError, match=message):
             read(table)
@@ -155,7 +165,10 @@ def test_score_takes_a_function_and_a_table(cell: Cell) -> None:
     assert rayflow.score(function, frame.iloc[1], ["a", "abc"]).tolist() == [3, 7]
     assert rayflow.score(function, frame, pd.Series(["a", "abc"])).tolist() == [2, 7]
     cell("SCALE = 10")
-    assert rayflow.score([function, lambda response: 0.5], ROWS[:2], [["a"], ["ab"]]).tolist() == [[10.5], [21.5]]
+    assert rayflow.score([function, lambda response: 0.5], ROWS[:2], [["a"], ["ab"]]).tolist() == [
+        [10.5],
+        [21.5],
+    ]
     with pytest.raises(DataError, match="The table has 2 rows"):
         rayflow.score(function, frame, ["a"])
     thinks = cell('def f(completions, **_): return ["</think>" in each for each in completions]')["f"]

@@ -159,7 +159,7 @@ def jobs(
         Any,
         PlaceOption(
             metavar="DIR",
-            help="List the runs in this directory or bucket, with their scores and the settings in which they differ.",
+            help="List the runs in this directory or bucket, with their scores and differing settings.",
         ),
     ] = None,
     as_json: AsJson = False,

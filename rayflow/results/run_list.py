@@ -18,7 +18,7 @@ from rayflow.storage.inputs import short_name
 from rayflow.storage.owner import is_table
 from rayflow.storage.paths import Place, names_in
 
-_NOT_COMPARED = frozenset({"name", "runs_dir", "on_code_change", "notify", "track"})
+_NOT_COMPARED = frozenset({"name", "runs_dir", "on_code_change", "notify", "track", "output"})
 
 
 @dataclass(frozen=True)

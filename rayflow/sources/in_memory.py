@@ -41,11 +41,7 @@ def rows_of(table: Any, what: str) -> list[dict[str, Any]]:
 
 def as_row(value: Any) -> Any:
     """One row, also from a pandas Series such as `frame.iloc[0]`; None for a table."""
-    if (
-        _library(value) == "pandas"
-        and not hasattr(value, "columns")
-        and value.index.inferred_type == "string"
-    ):
+    if _is_pandas(value) and not hasattr(value, "columns") and value.index.inferred_type == "string":
         return _row(value.to_dict(), 1, "the table")
     return None if is_table_object(value) or isinstance(value, list | tuple) else value
 
@@ -94,9 +90,9 @@ def store_table(table: Any, runs_dir: Place, what: str) -> Place:
 def with_columns(table: Any, columns: Mapping[str, list[Any]]) -> Any:
     """A copy of a table, of the same type, with further columns. A pandas Series becomes a DataFrame."""
     library = _library(table)
-    if library == "pandas":
+    if _is_pandas(table):
         return _frame(table).assign(**columns)
-    if library == "polars":
+    if library == "polars" and hasattr(table, "columns"):
         return type(table)(with_columns(table.to_arrow(), columns))
     if isinstance(table, pa.Table) or hasattr(table, "add_column"):
         for name, cells in columns.items():
@@ -128,7 +124,7 @@ def _content(table: Any, what: str) -> pa.Table | list[dict[str, Any]]:
         raise DataError(f"{what} is a {kind}. Pass a DataFrame, a datasets.Dataset or {example}.")
     if not len(table):
         raise DataError(f"{what} has no rows.")
-    if library == "pandas":
+    if _is_pandas(table):
         return _of_frame(_frame(table), what)
     if library == "datasets" and hasattr(table, "with_format") and table.format["type"] != "custom":
         table = table.with_format("arrow")[:]  # with the order and the selection of `shuffle` and `filter`
@@ -150,6 +146,11 @@ def _row(item: object, number: int, what: str) -> dict[str, Any]:
 
 def _is_missing(cell: object) -> bool:
     return type(cell).__name__ in ("NAType", "NaTType")
+
+
+def _is_pandas(table: object) -> bool:
+    """A DataFrame or a Series. The library's arrays are read like lists."""
+    return _library(table) == "pandas" and hasattr(table, "iloc")
 
 
 def _frame(table: Any) -> Any:

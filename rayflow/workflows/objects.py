@@ -17,6 +17,8 @@ from dataclasses import dataclass
 from types import ModuleType
 from typing import Any
 
+import numpy as np
+
 from rayflow.config import JobConfig, PromptSource
 from rayflow.config.interpret import interpret, verbatim
 from rayflow.config.load import as_overrides, overridden, plain, read_settings
@@ -38,7 +40,13 @@ from rayflow.storage.paths import Place, as_place
 from rayflow.storage.variables import typed_place
 
 Keys = tuple[str, ...]
-_SOURCES = frozenset({"train", "validation", "evaluation"})
+_DATASET = re.compile(
+    r"(rounds\.overrides\.\d+\.)?"
+    r"((prompts|data)(\.(train|validation|evaluation))?|evaluate\.drift\.prompts|(policy|baseline)\.responses)"
+    r"((\.mix|\.without|\.decontaminate)?\.\d+)*(\.path)?"
+    r"|(evaluate\.)?benchmarks\.\d+\.path"
+)
+"""The settings that take a dataset. Anywhere else a list is a setting's own value."""
 _IN_MEMORY = "rayflow_functions"
 """The module under which `score` finds functions."""
 
@@ -149,7 +157,7 @@ def _replaced(
 
     if len(keys) > MAX_DEPTH:  # loading the settings reports it
         return value
-    if _is_dataset(keys) and (is_table_object(value) or _is_rows(value, keys)):
+    if _DATASET.fullmatch(".".join(keys)) and (is_table_object(value) or _is_rows(value, keys)):
         return table(value, keys)
     if _is_reward(keys) and isinstance(value, type):
         if (path := import_path(value)) is None or not hasattr(value, "Config"):
@@ -187,24 +195,17 @@ def _named_members(members: Sequence[Any]) -> list[Any]:
             member = {"name": f"{name}_{index + 1}" if name in names else name, **member}
             names.add(member["name"])
         named.append(member)
-    return named
+    return named if names else list(members)
 
 
 def _is_reward(keys: Keys) -> bool:
     return keys[-1:] == ("reward",) or keys[-2:-1] in (("rewards",), ("tasks",))
 
 
-def _is_dataset(keys: Keys) -> bool:
-    if "reward" in keys[:1] or not {"prompts", "data", "benchmarks", "responses"}.intersection(keys):
-        return False
-    is_split = keys[-1] in _SOURCES and keys[-2:-1] in (("prompts",), ("data",))
-    return is_split or keys[-1] in ("prompts", "data", "responses", "path") or keys[-1].isdecimal()
-
-
 def _is_rows(value: Any, keys: Keys) -> bool:
     """Whether a list holds rows. In place of a dataset, a list may also be a mix of datasets."""
     if not isinstance(value, list | tuple) or keys[-1] == "path":
-        return isinstance(value, list | tuple)
+        return isinstance(value, list | tuple | np.ndarray)
     first = value[0] if value else ""
     if isinstance(first, str):  # names of files are a mistake, which must not become two short prompts
         return not value or not all(

@@ -30,7 +30,7 @@ def function_node(function: FunctionType) -> tuple[ast.FunctionDef | ast.AsyncFu
     """
     code = function.__code__
     for node in ast.walk(_tree(code.co_filename, code.co_name)):
-        if not isinstance(node, Function) or _first_line(node) != code.co_firstlineno:
+        if not isinstance(node, Function) or first_line(node) != code.co_firstlineno:
             continue
         bare = _bare(node)
         if _is_source_of(bare, [code], code.co_name):  # a line may have several lambdas
@@ -129,7 +129,8 @@ def _operands(code: CodeType) -> Iterator[object]:
             yield None if is_local_name else step.argval
 
 
-def _first_line(node: Function) -> int:
+def first_line(node: Function) -> int:
+    """As in its code object, where decorators count."""
     return min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
 
 

@@ -36,7 +36,13 @@ from typing import Any
 import numpy as np
 
 from rayflow.errors import ConfigError
-from rayflow.pipeline.user_code.definitions import class_node, function_node, names_read, own_methods
+from rayflow.pipeline.user_code.definitions import (
+    class_node,
+    first_line,
+    function_node,
+    names_read,
+    own_methods,
+)
 from rayflow.pipeline.user_code.object_digest import changed_variables
 from rayflow.pipeline.user_code.secret_values import holds_secret, named_texts
 from rayflow.pipeline.user_code.source_digest import STATE
@@ -198,21 +204,31 @@ class _Writer:
         node, _ = function_node(function)
         node.decorator_list = decorators
         self._link(name, node, function.__globals__, _cells(function))
-        # The expressions in the source may have other values by now.
+        self._set_defaults(node, function)
+        self._write(node, self._called[name])
+
+    def _set_defaults(self, node: ast.FunctionDef | ast.AsyncFunctionDef, function: FunctionType) -> None:
+        """The expressions in the source may have other values by now."""
         named = function.__kwdefaults__ or {}
         node.args.defaults = [self._node(each) for each in function.__defaults__ or ()]
         node.args.kw_defaults = [
             self._node(named[each.arg]) if each.arg in named else None for each in node.args.kwonlyargs
         ]
-        self.texts += [key for key, _ in named_texts(node.args) if key]
-        self._write(node, self._called[name])
+        self.texts += [key or node.name for key, _ in named_texts(node.args)]
 
     def _define_class(self, name: str, kind: type) -> None:
         node, methods = class_node(kind), own_methods(kind)
         namespace = methods[0].__globals__ if methods else vars(sys.modules[kind.__module__])
+        by_line = {each.__code__.co_firstlineno: each for each in methods}
+        written = [each for each in node.body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef)]
+        known = [(each, by_line[first_line(each)]) for each in written if first_line(each) in by_line]
+        for each, _ in known:
+            each.args.defaults, each.args.kw_defaults = [], [None] * len(each.args.kwonlyargs)
         self._link(
             name, node, namespace, {key: cell for each in methods for key, cell in _cells(each).items()}
         )
+        for each, method in known:
+            self._set_defaults(each, method)
         self._write(node, self._called[name])
         for key, value in vars(kind).items() if _is_plain(kind) else ():
             if not key.startswith("__") and not callable(value) and not hasattr(value, "__get__"):
@@ -255,11 +271,13 @@ class _Writer:
                 "parameter of that name receives, or read it from a file in the function."
             )
         statement = f"{target} = {text}"
-        self.texts += [called] if _checked_texts(ast.parse(statement), called) else []
+        _check_for_secrets(node := ast.parse(statement).body[0], called)
+        assert isinstance(node, ast.Assign)
+        self.texts += [called] if any(named_texts(node.value)) else []
         self.statements.append(statement + (STATE if called in self._changed else ""))
 
     def _write(self, node: ast.stmt, called: str) -> None:
-        _checked_texts(node, called)
+        _check_for_secrets(node, called)
         self.statements += ["", ast.unparse(node), ""]
 
     def _node(self, value: object) -> ast.expr:
@@ -424,14 +442,13 @@ def _library_with(name: str, value: object) -> str | None:
     return min(found, key=lambda key: (key not in sys.stdlib_module_names, len(key), key), default=None)
 
 
-def _checked_texts(node: ast.AST, called: str) -> list[tuple[str, str]]:
-    if holds_secret(texts := list(named_texts(node))):
+def _check_for_secrets(node: ast.AST, called: str) -> None:
+    if holds_secret(list(named_texts(node))):
         raise ConfigError(
             f"'{called}' holds what looks like a secret, and a reward function is stored as a file. Put the secret "
             'into an environment variable, and read os.environ["NAME"] inside the function. If it is no secret, '
             "define it in a module, and write that_module.NAME."
         )
-    return texts
 
 
 def _advice(name: str, value: object) -> ConfigError:

@@ -98,9 +98,11 @@ NOTEBOOKS = {
         f = Scorer(Options(Mode.SHORT, Range(9)))
     """,
     "a method": """
+        W = 2
         class Lexicon:
             def __init__(self, words): self.words = words
-            def score(self, response): return sum(word in response for word in self.words)
+            def score(self, response, weight=W): return weight * sum(word in response for word in self.words)
+        W = 10
         f = Lexicon(["cat", "dog"]).score
     """,
     "texts that only look secret": """
@@ -187,7 +189,10 @@ def test_comments_and_unused_variables_are_not_written(cell: Cell) -> None:
 @pytest.mark.parametrize(
     ("source", "message"),
     [
-        ("import threading\nx = [threading.Lock()]", r"(?s)'x' holds an object of type lock.*functools.cache.*get_x\(\)"),
+        (
+            "import threading\nx = [threading.Lock()]",
+            r"(?s)'x' holds an object of type lock.*functools.cache.*get_x\(\)",
+        ),
         ("import argparse\nx = argparse.ArgumentParser()", "'x' holds an object of type ArgumentParser"),
         ("x = []\nx.append(x)", "contains itself"),
         ("x = 'word ' * 2**20", "'x' is too large.*a column of the prompts"),
