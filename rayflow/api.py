@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import date as Date
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 from rayflow.errors import RayflowError
 from rayflow.storage.paths import Place, local
@@ -552,7 +552,7 @@ def score(
 
     block = in_this_process(reward)
     if (single := as_row(row)) is not None:
-        return score_row(block, single, responses, model)
+        return score_row(block, single, cast("Sequence[str]", responses), model)
     pairs, shape = rows_with_responses(row, responses)
     rewards = np.empty(shape)
     for index, (each, texts) in enumerate(pairs):

@@ -169,6 +169,10 @@ def test_score_takes_a_function_and_a_table(cell: Cell) -> None:
         [10.5],
         [21.5],
     ]
+    limited = {"function": function, "timeout_s": 30}
+    assert rayflow.score(limited, ROWS[0], ["a"]).tolist() == [10]
+    cell("SCALE = 20")
+    assert rayflow.score(limited, ROWS[0], ["a"]).tolist() == [20], "the child process is not out of date"
     with pytest.raises(DataError, match="The table has 2 rows"):
         rayflow.score(function, frame, ["a"])
     thinks = cell('def f(completions, **_): return ["</think>" in each for each in completions]')["f"]

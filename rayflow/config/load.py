@@ -30,7 +30,6 @@ from rayflow.errors import ConfigError
 from rayflow.migrate.settings import has_history, respelled
 from rayflow.redaction import hide
 from rayflow.runtime.secrets import secret_settings, shown
-from rayflow.sources.in_memory import is_table_object
 from rayflow.storage import overlay
 from rayflow.storage.bounded_yaml import MAX_DEPTH, BoundedLoader, YamlLimitError
 from rayflow.storage.bucket.path import Bucket
@@ -408,17 +407,19 @@ def plain(value: Any, depth: int = 0) -> Any:
         return str(value)
     if isinstance(value, os.PathLike):
         return os.fspath(value)
+    if hasattr(value, "tolist"):
+        return value.tolist()
     if callable(value):
         raise ConfigError(
             f"The settings hold the Python object {getattr(value, '__name__', type(value).__name__)}. Only the reward "
             'of rayflow.run, evaluate, generate and score can be one. Define it in a module, and write "module:name".'
         )
-    if is_table_object(value) and not hasattr(value, "tolist"):
+    if hasattr(value, "columns") or hasattr(value, "column_names"):
         raise ConfigError(
             f"The settings hold a {type(value).__name__}. Only a dataset of rayflow.run, evaluate, train_reward and "
             "generate can be one, such as prompts.train. Write it with to_parquet, and give the path."
         )
-    return value.tolist() if hasattr(value, "tolist") else value
+    return value
 
 
 def apply(data: dict[str, Any], settings: dict[str, Any], whole: bool = False) -> None:

@@ -29,7 +29,7 @@ def named_texts(node: ast.AST, name: str = "") -> Iterator[tuple[str, str]]:
         case ast.keyword(key, value):
             inside = [(value, key or "")]
         case ast.Dict(keys, values):
-            inside = [(key, "") for key in keys if key] + [*zip(values, map(_name_of, keys), strict=True)]
+            inside = [*((key, "") for key in keys if key), *zip(values, map(_name_of, keys), strict=True)]
         case ast.arguments():
             positional = reversed([*node.posonlyargs, *node.args])
             pairs = [*zip(reversed(node.defaults), positional, strict=False)]

@@ -50,7 +50,7 @@ from rayflow.pipeline.user_code.source_digest import STATE
 MAX_CHARACTERS = 4 << 20
 """Of one value. Every start of a job or a worker parses the module."""
 _HEADER = '"""Written by rayflow from a function in memory."""\n\nfrom __future__ import annotations\n'
-_CACHED = type(functools.cache(print))
+_CACHED = type(functools.cache(len))
 
 
 @dataclass(frozen=True)
@@ -92,10 +92,14 @@ def import_path(value: object) -> tuple[str, str] | None:
     module, name = getattr(value, "__module__", None), getattr(value, "__qualname__", None)
     if not isinstance(module, str) or not isinstance(name, str) or not _is_importable(module):
         return None
-    found = functools.reduce(
-        lambda above, part: getattr(above, part, None), name.split("."), sys.modules[module]
-    )
+    found = _attribute(sys.modules[module], name.split("."))
     return (module, name) if found is value else None
+
+
+def _attribute(value: object, names: list[str]) -> object:
+    for name in names:
+        value = getattr(value, name, None)
+    return value
 
 
 def _is_importable(module: str) -> bool:
@@ -430,7 +434,7 @@ def _submodules(definition: ast.AST, values: Mapping[str, Any], used: Mapping[st
     for node in ast.walk(definition):
         top, *parts = ast.unparse(node).split(".") if isinstance(node, ast.Attribute) else [""]
         if top in used and isinstance(module := values[top], ModuleType):
-            inner = functools.reduce(lambda above, part: getattr(above, part, None), parts, module)
+            inner = _attribute(module, parts)
             if isinstance(inner, ModuleType) and inner.__name__ == ".".join([module.__name__, *parts]):
                 yield inner.__name__
 
