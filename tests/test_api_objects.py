@@ -216,3 +216,9 @@ def test_a_run_shows_its_verdict_in_a_notebook_and_in_the_list(settings: dict, t
     assert small["verdict"] == json.loads((run.folder / "verdict.json").read_text())["outcome"]
     text = command("jobs", "--runs-dir", str(tmp_path / "runs"))
     assert f"→ {small['policy_reward']:.2f}" in text and "select.beta" in text
+
+
+def test_a_stored_function_that_looks_for_the_reasoning_trace_receives_it(cell: Cell, tmp_path: Path) -> None:
+    thinks = cell('def f(completions, **_): return ["</think>" in each for each in completions]')["f"]
+    block = Objects(lambda: tmp_path).replaced({"reward": thinks})["reward"]
+    assert rayflow.score(block, {"prompt": "Hi"}, ["<think>Hm</think>Yes", "Yes"]).tolist() == [1, 0]

@@ -28,8 +28,8 @@ from rayflow.pipeline.user_code.object_digest import describe
 from rayflow.pipeline.user_code.standalone import import_path, name_of, standalone
 from rayflow.results.result import history_of_round, run_of_model
 from rayflow.results.stored_config import begun_configs
+from rayflow.rewards.functions.columns import expects_reasoning
 from rayflow.rewards.functions.parameters import LIST_NAMES
-from rayflow.rewards.functions.sampled import expects_reasoning
 from rayflow.sources.columns.names import is_asked
 from rayflow.sources.files.suffixes import form_of
 from rayflow.sources.in_memory import is_table_object, store_table
