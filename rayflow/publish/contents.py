@@ -41,6 +41,7 @@ from rayflow.sources.layouts.fields import SCORES
 from rayflow.storage import overlay
 from rayflow.storage.artifact import remedy
 from rayflow.storage.bounded_yaml import BoundedLoader
+from rayflow.storage.code_file import without_directory
 from rayflow.storage.files import read_json, sha256_of, write_json
 from rayflow.storage.paths import Place, as_place, local
 from rayflow.workflows.refresh.commands import chosen_version
@@ -259,7 +260,7 @@ def _data_set(name: str, config: RunConfig | None, wishes: Wishes, folder: Path)
 def _reward(reward: KindOptions | None) -> str:
     """Its kind, and its model or function; not its settings, among which is a server's address."""
     model = getattr(reward, "model", None)
-    which = _public_name(model) if model else getattr(reward, "function", "")
+    which = _public_name(model) if model else without_directory(getattr(reward, "function", ""))
     return f"{reward.kind} {which}".strip() if reward else "none"
 
 

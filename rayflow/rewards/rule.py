@@ -30,6 +30,7 @@ from rayflow.rewards.functions.columns import columns_read, expects_reasoning
 from rayflow.rewards.functions.parameters import COLUMN, ROW_NAMES, Parameter, ParameterError, Signature
 from rayflow.rewards.functions.process import FunctionProcess, FunctionTimeoutError, open_function
 from rayflow.rewards.functions.sampled import episode_of, whole_message
+from rayflow.storage.code_file import without_directory
 
 _SOURCES = ("response", "question", *ROW_NAMES)
 MAX_STALLS = 20
@@ -47,7 +48,8 @@ class RuleReward:
         Attributes:
             function: the function as "module:function", importable on every node. Editing its code makes stored
                 scores stale (see `on_code_change`). For a factory such as TRL's `get_soft_overlong_punishment`, call
-                it in your module and name the result.
+                it in your module and name the result. A function that you pass in Python is stored in `runs_dir`,
+                and named by its file, as "path/file.py:function".
             arguments: maps parameter names to what they receive: "response", "prompt", "question", "target",
                 "messages", "column:NAME", or null for Python's None.
             verifier: declares that rewards are in [0, 1] and that 1 means right. By default the run then pairs
@@ -65,7 +67,7 @@ class RuleReward:
         HARDWARE = frozenset({"timeout_s", "in_process", "trial"})
 
         kind: str = "rule"
-        function: str = Field(pattern=r"^[\w.]+:\w+$")
+        function: str = Field(pattern=r"^([\w.]+|.*/[A-Za-z_]\w*\.py):\w+$")
         arguments: dict[str, str | None] = {}
         verifier: bool = False
         reasoning: bool | None = None
@@ -85,6 +87,10 @@ class RuleReward:
             if list(arguments.values()).count("response") > 1:
                 raise ValueError("only one parameter can receive the response")
             return arguments
+
+        def identity(self) -> dict[str, Any]:
+            """Where a function's file is stored does not decide the result."""
+            return super().identity() | {"function": without_directory(self.function)}
 
     models: tuple[str, ...] = ()
 

@@ -6,6 +6,7 @@ That is a reward (also inside `ensemble` or `by_task`), loss, selection, pairing
 - statements with side effects on import, such as a decorator that registers a function;
 - the entire module, if it looks up names at run time (`globals()`, `eval`);
 - editable installs, up to 300 modules;
+- for `path/file.py:name`, the same of that file, wherever it is stored;
 - for `__main__:name` in a script or notebook, its bytecode and the functions and plain values that it uses.
 
 It omits other definitions in the same files, `if __name__ == "__main__":`, comments, docstrings, formatting and file
@@ -19,8 +20,9 @@ import contextlib
 import re
 import sys
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib.machinery import ModuleSpec, SourceFileLoader
+from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -29,8 +31,11 @@ from rayflow.pipeline.user_code.object_digest import describe, instructions, nes
 from rayflow.pipeline.user_code.source_digest import UsedModule, digest_of, used_modules, user_file
 from rayflow.pipeline.user_code.syntax import Chain
 from rayflow.storage.artifact import CodeDigests
+from rayflow.storage.code_file import is_code_file, local_code_file, without_directory
 
 _TARGET = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
+_FILE = "_file_"
+"""Before the name of a file's module, which must not hide a module that the file imports."""
 
 _imported: dict[str, tuple[ModuleSpec | None, bytes]] = {}
 """The source of each imported module when it was first looked at. `importlib.reload` makes a new spec."""
@@ -46,34 +51,63 @@ def targets_in(settings: Any) -> list[str]:
     return list(dict.fromkeys(target for each in inner for target in targets_in(each)))
 
 
+def files_in(settings: Any) -> dict[str, str]:
+    """The path of every function among JSON values that is named by its file, by its name in a fingerprint.
+
+    Raises:
+        ConfigError: two files have the same name there.
+    """
+    if isinstance(settings, str):
+        path = settings.rpartition(":")[0]
+        return {without_directory(settings): path} if is_code_file(path) else {}
+    if isinstance(settings, Mapping):
+        settings = list(settings.values())
+    found: dict[str, str] = {}
+    for each in settings if isinstance(settings, list | tuple) else ():
+        for target, path in files_in(each).items():
+            if found.setdefault(target, path) != path:
+                raise ConfigError(
+                    f"{found[target]} and {path} both define {target}. Rename one of the files."
+                )
+    return found
+
+
+def names_a_file(target: str) -> bool:
+    """Whether a name in a fingerprint is "file.py:name"."""
+    return target.partition(":")[0].endswith(".py")
+
+
 @dataclass(frozen=True)
 class UserCode:
     """The code that one "module:name" uses.
 
     Attributes:
         digests: by module. Empty if it is not the user's, or not found on this machine.
-        roots, used: see `used_modules`.
+        roots, used, files: see `used_modules`.
     """
 
     digests: dict[str, str]
     roots: list[tuple[str, Chain]]
     used: dict[str, UsedModule]
+    files: dict[str, Path] = field(default_factory=dict)
 
     def edited_modules(self) -> list[str]:
         """The modules whose files have been edited since, in a part that is used."""
         with contextlib.suppress(OSError):
             if all(each.path.read_bytes() == each.source for each in self.used.values()):
                 return []
-        now = used_modules(self.roots)
+        now = used_modules(self.roots, files=self.files)
         return [name for name, each in self.used.items() if name in now and now[name].lines() != each.lines()]
 
 
-def read_user_code(target: str, check_imported: bool = True) -> UserCode:
-    """Find and digest the code of "module:name". Nothing is imported.
+def read_user_code(target: str, check_imported: bool = True, path: str | None = None) -> UserCode:
+    """Find and digest the code of "module:name", or that of "file.py:name" at `path`. Nothing is imported.
 
     Raises:
         ConfigError: with `check_imported`, this process has imported an earlier version of that code.
     """
+    if names_a_file(target):
+        return _read_file(target, check_imported, path)
     module_name, _, name = target.partition(":")
     roots: list[tuple[str, Chain]] = [(module_name, (name,))]
     lines: dict[str, list[str]] = {}
@@ -86,6 +120,28 @@ def read_user_code(target: str, check_imported: bool = True) -> UserCode:
     for each in used.values():
         lines.setdefault(each.name, []).extend([*each.lines(), *_assigned_from_outside(each)])
     return UserCode({each: digest_of(lines[each]) for each in sorted(lines)}, roots, used)
+
+
+def _read_file(target: str, check_imported: bool, path: str | None) -> UserCode:
+    file_name, _, name = target.partition(":")
+    if path is None:
+        raise ConfigError(
+            f"This kind of job cannot take a function by its file. Copy {file_name} into your project, and write "
+            f'function: "{file_name.removesuffix(".py")}:{name}".'
+        )
+    module, file = _FILE + file_name.removesuffix(".py"), local_code_file(path)
+    roots: list[tuple[str, Chain]] = [(module, (name,))]
+    files = {} if file is None else {module: file}
+    used = used_modules(roots, files=files)
+    if check_imported:
+        _check_imported(target, roots, used, files)
+        if changed := [each.name for each in used.values() if any(_assigned_from_outside(each))]:
+            raise ConfigError(
+                f"This process has replaced a value of the module {changed[0]}, which {target} uses. Workers "
+                f"import {changed[0]} from its file, so make the change there, or pass the value as an argument."
+            )
+    digests = {file_name if key == module else key: digest_of(used[key].lines()) for key in sorted(used)}
+    return UserCode(digests, roots, used, files)
 
 
 def changed_modules(stored: CodeDigests, current: CodeDigests) -> dict[str, list[str]]:
@@ -127,7 +183,12 @@ def _is_from_script(value: object) -> bool:
     return isinstance(value, FunctionType | type) and value.__module__ == "__main__"
 
 
-def _check_imported(target: str, roots: list[tuple[str, Chain]], used: dict[str, UsedModule]) -> None:
+def _check_imported(
+    target: str,
+    roots: list[tuple[str, Chain]],
+    used: dict[str, UsedModule],
+    files: Mapping[str, Path] | None = None,
+) -> None:
     """Refuse a file that was edited after its import: the old code would run under the digest of the new one."""
     earlier: dict[str, bytes] = {}
     edited = []
@@ -141,7 +202,7 @@ def _check_imported(target: str, roots: list[tuple[str, Chain]], used: dict[str,
         else:
             _imported[name] = module.__spec__, each.source
     if earlier:
-        before = used_modules(roots, earlier)
+        before = used_modules(roots, earlier, files)
         edited += [
             name for name in earlier if name not in before or before[name].lines() != used[name].lines()
         ]

@@ -21,6 +21,8 @@ from rayflow.rewards.functions.columns import source_file
 
 MAX_MODULES = 300
 """An editable install of a large library looks like the user's code. The nearest modules are read."""
+STATE = "  # The code changes this value, so another value here is no edit."
+"""Ends a line that `standalone` writes for a cache or a counter."""
 
 
 @dataclass
@@ -52,15 +54,18 @@ def digest_of(lines: Iterable[str]) -> str:
 
 
 def used_modules(
-    roots: Iterable[tuple[str, Chain]], sources: Mapping[str, bytes] | None = None
+    roots: Iterable[tuple[str, Chain]],
+    sources: Mapping[str, bytes] | None = None,
+    files: Mapping[str, Path] | None = None,
 ) -> dict[str, UsedModule]:
     """The user's modules that these names depend on.
 
     Args:
         roots: modules, each with a name in it; an empty chain is the whole module.
         sources: contents to read instead of these modules' files.
+        files: those of modules that cannot be imported by name.
     """
-    walk = _Walk(sources or {})
+    walk = _Walk(sources or {}, files or {})
     walk.waiting += roots
     return walk.run()
 
@@ -95,9 +100,9 @@ def _is_installed(path: Path) -> bool:
 class _Walk:
     """Breadth first and in sorted order, so that `MAX_MODULES` leaves out the same modules on every machine."""
 
-    def __init__(self, sources: Mapping[str, bytes]) -> None:
+    def __init__(self, sources: Mapping[str, bytes], files: Mapping[str, Path]) -> None:
         self.waiting: deque[tuple[str, Chain | None]] = deque()  # None: only its side effects
-        self._sources = sources
+        self._sources, self._files = sources, files
         self._modules: dict[str, UsedModule | None] = {}
         self._directories: dict[Path, None] = {}
         self._num_read = 0
@@ -124,7 +129,7 @@ class _Walk:
         return self._modules[name]
 
     def _read(self, name: str) -> UsedModule | None:
-        path = None if _is_library(name) else user_file(name) or self._neighbor(name)
+        path = None if _is_library(name) else self._files.get(name) or user_file(name) or self._neighbor(name)
         if path is None:
             return None
         try:
@@ -133,7 +138,8 @@ class _Walk:
             return None
         self._num_read += 1
         package = name if path.name == "__init__.py" else name.rpartition(".")[0]
-        module = UsedModule(name, path, source, parse_module(source, package))
+        code = b"\n".join(line for line in source.split(b"\n") if not line.endswith(STATE.encode()))
+        module = UsedModule(name, path, source, parse_module(code, package))
         if any(chain[:2] == ("sys", "path") for each in module.syntax.statements for chain in each.uses):
             self._directories |= dict.fromkeys(list(path.absolute().parents)[:2])
         return module

@@ -21,6 +21,7 @@ from rayflow.core.registry import load_object
 from rayflow.errors import ConfigError, RayflowError, RewardError
 from rayflow.redaction import redact_streams
 from rayflow.runtime.threads import event_loop_hidden
+from rayflow.storage.code_file import import_code_file, is_code_file
 
 ENVIRONMENTS = "environments"
 SLICE_SECONDS = 1.0
@@ -70,7 +71,7 @@ class LoadedFunction:
         self.name = name
         try:
             with event_loop_hidden():
-                self._function: Callable[..., Any] = load_object(name, "reward function")
+                self._function: Callable[..., Any] = _imported(name)
         except SystemExit as stop:
             raise ConfigError(
                 f"reward function '{name}': its module calls exit({stop.code!r}) on import. Put a script's own "
@@ -170,6 +171,15 @@ class LoadedFunction:
     def _where(self, request: Request, index: int) -> str:
         response = f"response {request['first'] + index} of " if request["response"] else ""
         return f"reward function '{self.name}' on {response}prompt {request['prompt_id']}"
+
+
+def _imported(name: str) -> Any:
+    path, _, attribute = name.rpartition(":")
+    if not is_code_file(path):
+        return load_object(name, "reward function")
+    if (function := getattr(import_code_file(path), attribute, None)) is None:
+        raise ConfigError(f"reward function '{name}': the file has no '{attribute}'.")
+    return function
 
 
 def _failure(error: BaseException, where: str) -> RewardError:

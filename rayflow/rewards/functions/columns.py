@@ -10,6 +10,7 @@ from functools import lru_cache
 from pathlib import Path
 
 from rayflow.rewards.functions.parameters import COLUMN, ROW_NAMES, VERL_COLUMNS, VERL_NAMES
+from rayflow.storage.code_file import is_code_file, local_code_file
 
 _READS_REASONING = re.compile(r"think>|^\s*(?:from|import) trl\b", re.M)
 _TRANSPARENT = ("cache", "lru_cache", "no_grad", "inference_mode")
@@ -18,7 +19,7 @@ _TRANSPARENT = ("cache", "lru_cache", "no_grad", "inference_mode")
 
 def columns_read(function: str, arguments: Mapping[str, str | None]) -> tuple[str, ...] | None:
     """The names of the columns; None for all, as with `**kwargs` or where the source does not show the parameters."""
-    module, _, name = function.partition(":")
+    module, _, name = function.rpartition(":")
     path = source_file(module)
     names = None if path is None else _parameter_names(path, path.stat().st_mtime_ns, name)
     if names is None:
@@ -32,7 +33,7 @@ def columns_read(function: str, arguments: Mapping[str, str | None]) -> tuple[st
 
 def expects_reasoning(function: str) -> bool:
     """Whether a function is TRL's own, or its module imports TRL or looks for <think> tags. It is not imported."""
-    module = function.partition(":")[0]
+    module = function.rpartition(":")[0]
     path = source_file(module)
     return module.split(".")[0] == "trl" or bool(
         path and _READS_REASONING.search(path.read_text(errors="replace"))
@@ -41,6 +42,8 @@ def expects_reasoning(function: str) -> bool:
 
 def source_file(module: str) -> Path | None:
     """The Python file of a module, found without importing it."""
+    if is_code_file(module):
+        return local_code_file(module)
     top, *inner = module.split(".")
     try:
         spec = importlib.util.find_spec(top)  # with a dotted name it would import the packages

@@ -98,7 +98,7 @@ class FunctionProcess:
 
 def open_function(name: str, timeout_s: float | None, in_process: bool) -> LoadedFunction | FunctionProcess:
     """The function in the process where it will be called."""
-    module_name = name.partition(":")[0]
+    module_name = name.rpartition(":")[0]
     module = sys.modules.get(module_name)
     is_ours = module_name.startswith("rayflow.")
     if in_process or is_ours or uses_ray(name) or (module is not None and _breaks_in_a_fork(vars(module))):
@@ -108,7 +108,7 @@ def open_function(name: str, timeout_s: float | None, in_process: bool) -> Loade
 
 def uses_ray(name: str) -> bool:
     """Whether a function's file imports Ray: its actors and runtime context are those of the worker's own process."""
-    path = source_file(name.partition(":")[0])
+    path = source_file(name.rpartition(":")[0])
     return path is not None and re.search(rb"(?m)^[ \t]*(import|from) ray\b", path.read_bytes()) is not None
 
 
