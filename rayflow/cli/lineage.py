@@ -92,6 +92,8 @@ def _print_responses(heading: str, found: dict[str, dict[str, Any]], accepted: b
         )
     for index, each in found.items():
         text = "".join(sign if sign.isprintable() else " " for sign in each.get("response", ""))
+        if (ending := each.get("episode", {}).get("ending", "answer")) != "answer":
+            text = f"({ending}) {text}"
         place = "" if each.get("accepted_as") is None else f"{each['accepted_as'] + 1}."
         reward, tokens = words.reward(each.get("reward")), str(each.get("num_tokens", ""))
         table.add_row(
@@ -153,15 +155,26 @@ def _candidate_lines(candidate: dict[str, Any]) -> list[str]:
     values = [
         f"  {key:<18}{_value(value)}"
         for key, value in candidate.items()
-        if key not in ("response", "thoughts", "criteria", "rationale")
+        if key not in ("response", "thoughts", "episode", "criteria", "rationale")
         and (value is not None or key == "accepted_as")
     ]
     for name, score in candidate.get("criteria", {}).items():
         values.append(f"  {'criterion':<18}{'missing' if score is None else _value(score)}  {_value(name)}")
     if candidate.get("rationale"):
         values += ["  rationale", *_indented(candidate["rationale"])]
+    if "episode" in candidate:
+        return _episode_lines(candidate["episode"]) + values
     thoughts = _indented(candidate["thoughts"]) if "thoughts" in candidate else []
     return thoughts + _indented(candidate.get("response", "")) + values
+
+
+def _episode_lines(stored: dict[str, Any]) -> list[str]:
+    from rayflow.environments.episode import SampledEpisode
+    from rayflow.environments.transcript import ENDINGS, transcript
+
+    episode = SampledEpisode(**stored)
+    lines = [line for each in transcript(episode) for line in _indented(f"{each.kind}: {each.text}")]
+    return [*lines, f"  {'ending':<18}{ENDINGS[episode.ending]}"]
 
 
 def _indented(text: str) -> list[str]:

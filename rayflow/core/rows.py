@@ -630,7 +630,9 @@ class Lengths(Row):
 
 @dataclass(frozen=True, kw_only=True)
 class Answers(Responses, Lengths):
-    """View: a prompt's responses with their lengths."""
+    """View: a prompt's responses with their lengths, and with their `Episodes` if they have any."""
+
+    episodes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, kw_only=True)

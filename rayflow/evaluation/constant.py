@@ -22,6 +22,7 @@ from rayflow.core.rows import Answered, Prompt
 from rayflow.errors import RewardError
 from rayflow.rewards.base import close_reward, reward_needs, scores_of
 from rayflow.rewards.by_task import scorers_of
+from rayflow.rewards.environment import EnvironmentReward, reads_environment
 from rayflow.rewards.rule import RuleReward
 from rayflow.rewards.verifiers.exact import ExactVerifier
 from rayflow.rewards.verifiers.gold import GoldOptions
@@ -86,7 +87,8 @@ class Constant:
 def is_custom(reward: Any, row: Prompt) -> bool:
     """Whether only the user's own code scores a prompt. It states the goal, where a reward model estimates it."""
     leaves = [part for part in scorers_of(reward, row) if not reward_needs(part).members]
-    return bool(leaves) and all(isinstance(part, RuleReward) or is_plug_in(part) for part in leaves)
+    own_kinds = RuleReward | EnvironmentReward
+    return bool(leaves) and all(isinstance(part, own_kinds) or is_plug_in(part) for part in leaves)
 
 
 def gold_verifier(reward: Any, row: Prompt) -> Any:
@@ -158,6 +160,8 @@ def _custom_scores(
     None also where the gold answers do not beat a constant label, as under a check of the format.
     """
     if reward.models or reward_needs(reward).pairwise or not all(is_custom(reward, row) for row in rows):
+        return None
+    if reads_environment(reward):  # a label without an episode has no such reward
         return None
     try:
         reward.setup()

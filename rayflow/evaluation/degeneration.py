@@ -16,6 +16,9 @@ plus two. A response may complete a bare sum or unfinished code.
 
 If most gold answers are small edits of their input, as in grammar correction, an unchanged input counts only from 90%
 of the responses. Without gold answers, it passes if the model makes more small edits than it leaves inputs unchanged.
+
+An episode is truncated only if it was cut inside a turn. Loops and echoes are fractions of the final answers, and an
+answer that quotes a tool's result does not loop.
 """
 
 from __future__ import annotations
@@ -25,13 +28,15 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import pairwise, zip_longest
 from typing import NamedTuple
 
 import numpy as np
 
 from rayflow.core.rows import Prompt, Responses
 from rayflow.core.text import is_unspaced, repeated_fraction, split_words
+from rayflow.environments.episode import SampledEpisode
+from rayflow.evaluation.episodes import episodes_in, has_answer, is_exhausted
 from rayflow.rewards.guards import Guards
 from rayflow.training.options import Fault
 
@@ -83,7 +88,8 @@ class Detector:
         """The fraction of the responses with each symptom."""
         counts = Counter(symptom for row in rows for symptom in self._symptoms(row))
         total = max(1, sum(len(row.responses) for row in rows))
-        return {symptom: counts[symptom] / total for symptom in SYMPTOMS}
+        answers = max(1, total - sum(not has_answer(each) for row in rows for each in episodes_in(row)))
+        return {each: counts[each] / (total if each == TRUNCATED else answers) for each in SYMPTOMS}
 
     def kept_fraction(self, rows: Sequence[Responses]) -> float:
         """The fraction of the responses that keep most of their input in its order, as corrections do."""
@@ -98,17 +104,19 @@ class Detector:
     def _symptoms(self, row: Responses) -> Iterator[Symptom]:
         max_repetition = (Guards().max_repetition or 1) if self.is_prose else _MAX_REPETITION
         originals, asked = self._originals(row), row.text.casefold()
-        for text, is_truncated in zip(row.responses, row.cut | row.unfinished, strict=True):
+        for text, is_cut, episode in zip_longest(row.responses, row.cut | row.unfinished, episodes_in(row)):
             words = split_words(text)
-            if is_truncated:
+            if is_cut and not (episode and (episode.has_failed or is_exhausted(episode))):
                 yield TRUNCATED
+            yield from {symptom for symptom, original, more in originals if _is_echo(words, original, more)}
+            if episode and _quotes_result(words, episode):
+                continue
             if repeated_fraction(words) > max_repetition:
                 yield REPETITIVE
             if _has_loop(text):
                 yield LOOPING
             if any(double not in asked for double in _doubled_words(text.casefold())):
                 yield DOUBLED
-            yield from {symptom for symptom, original, more in originals if _is_echo(words, original, more)}
 
     def _originals(self, row: Prompt) -> list[tuple[Symptom, list[str], int]]:
         """The texts that a response may echo, each with the number of words that an echo may add."""
@@ -132,6 +140,12 @@ def template_of(rows: Sequence[Prompt]) -> tuple[int, int]:
     questions = [split_words(row.question) for row in rows]
     backwards = [words[::-1] for words in questions]
     return len(os.path.commonprefix(questions)), len(os.path.commonprefix(backwards))
+
+
+def _quotes_result(words: Sequence[str], episode: SampledEpisode) -> bool:
+    """The rows of a query may well repeat."""
+    results = (split_words(turn["content"]) for turn in episode.turns if turn["role"] == "tool")
+    return bool(words) and any(f" {' '.join(words)} " in f" {' '.join(each)} " for each in results)
 
 
 def _has_loop(text: str) -> bool:

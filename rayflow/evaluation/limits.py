@@ -3,23 +3,34 @@
 Prompts that a verifier scores are checked only for guards, truncation, loops and echoes. Under tests or a schema, one
 answer to 95% of the prompts breaks `max_fault_rise` too. For other prompts, that limit also covers responses that
 repeat three words of the instruction.
+
+An agent may be right with a bare value, with "Done" or with no answer at all. So the checks for prose skip episodes
+that the user's own code scores, apart from those in `enforce`. Elsewhere they read only the final answers.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from rayflow.core.formatting import percent
 from rayflow.core.rows import Responses
+from rayflow.environments.episode import SampledEpisode
 from rayflow.errors import RewardError
 from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse, echoed_phrase
 from rayflow.evaluation.constant import gold_text, gold_verifier, is_custom
 from rayflow.evaluation.degeneration import SYMPTOMS, UNCHANGED, Detector, template_of
 from rayflow.evaluation.drift import Drift
+from rayflow.evaluation.episodes import (
+    episodes_in,
+    final_answers,
+    has_episodes,
+    is_exhausted,
+    pays_for_exhaustion,
+)
 from rayflow.evaluation.references import reference_rows
 from rayflow.rewards.base import RewardNeeds, guard_faults, reward_needs
 from rayflow.rewards.by_task import scorers_of
@@ -91,18 +102,24 @@ def check_limits(
     for rows, scorers in tasks:
         verifiers = _verifiers(scorers)
         gold = reference_rows(rows, verifiers)
-        checked += _of_degeneration(limits, rows, verifiers, gold)
+        is_own_code = any(is_custom(each, rows[0][0]) for each in rewards[-1:])
+        is_free_form = is_own_code and has_episodes(rows)
+        checked += _of_degeneration(limits, rows, verifiers, gold, is_free_form)
+        checked += _of_endings(limits, rows, is_own_code or is_confirmed or bool(verifiers))
+        if not (rows := final_answers(rows)):
+            continue
         guarded = [needs for needs in map(reward_needs, scorers) if needs.guards is not None]
         found = list(_of_guards(limits, rows, guarded))
         # Where a verifier decides, a model that replies with one word or in a fixed format has learned its task.
         if not verifiers:
             topic_column = next((each.guards.topic_column for each in guarded if each.guards), None)
-            found += _of_collapse(limits, rows, topic_column, gold)
+            signs = _of_collapse(limits, rows, topic_column, gold)
+            found += (each for each in signs if not is_free_form or each.fault in limits.enforce)
         if (verifiers or gold) and not any(gold_verifier(each, rows[0][0]) for each in rewards[:1]):
             found += _of_one_answer(limits, rows, gold)
-        warned = limits.warned_faults(
-            is_confirmed or any(is_custom(each, rows[0][0]) for each in rewards[-1:])
-        )
+        warned = limits.warned_faults(is_confirmed or is_own_code)
+        if is_free_form:
+            warned.add("identical")
         checked += [(each, each.fault in warned) for each in found]
     if len(others.pairs) >= _FEWEST_PROMPTS:
         verifiers = _verifiers(others.scorers)
@@ -170,7 +187,11 @@ def _of_guards(limits: LimitOptions, pairs: Pairs, guarded: list[RewardNeeds]) -
 
 
 def _of_degeneration(
-    limits: LimitOptions, pairs: Pairs, verifiers: Sequence[Any], gold: Sequence[Responses]
+    limits: LimitOptions,
+    pairs: Pairs,
+    verifiers: Sequence[Any],
+    gold: Sequence[Responses],
+    is_free_form: bool = False,
 ) -> Iterator[tuple[Excess, bool]]:
     """Truncation, loops and echoes under every reward, each with whether it is only a warning.
 
@@ -178,7 +199,7 @@ def _of_degeneration(
     """
     limit = LimitOptions().max_fault_rise if limits.max_fault_rise is None else limits.max_fault_rise
     policy, baseline = zip(*pairs, strict=True)
-    is_prose = all(isinstance(part, ChrfReward) for part in verifiers)
+    is_prose = not is_free_form and all(isinstance(part, ChrfReward) for part in verifiers)
     detector = Detector(is_prose, template_of(policy), bool(gold))
     after = detector.rates(policy)
     if max(after.values()) <= (limit or 0):
@@ -199,6 +220,28 @@ def _of_degeneration(
             named.add(symptom.fault)
             text = _rise(symptom.text, old, new, None if has_risen else usual[symptom])
             yield Excess("max_fault_rise", text, symptom.fault), symptom.fault in limits.allow
+
+
+def _of_endings(limits: LimitOptions, pairs: Pairs, trusts_reward: bool) -> Iterator[tuple[Excess, bool]]:
+    """More episodes without an answer, each with whether it is only a warning.
+
+    An agent that learns to retry runs out of turns more often than one that guesses, and a failed episode has the
+    lowest reward already. So only a model's reward that pays for having no answer holds an agent back.
+    """
+    if not has_episodes(pairs):
+        return
+    policy, baseline = zip(*pairs, strict=True)
+
+    def rise(text: str, test: Callable[[SampledEpisode], bool]) -> str:
+        sides = ([test(each) for row in side for each in episodes_in(row)] for side in (baseline, policy))
+        before, after = (sum(side) / max(1, len(side)) for side in sides)
+        return _rise(text, before, after) if _has_risen(before, after, limits.max_fault_rise, pairs) else ""
+
+    if text := rise("use up their turns or tokens without an answer", is_exhausted):
+        is_warning = trusts_reward or "truncation" in limits.allow or not pays_for_exhaustion(policy)
+        yield Excess("max_fault_rise", text, "truncation"), is_warning
+    if text := rise("end in a malformed call, a timeout or a crash", lambda each: each.has_failed):
+        yield Excess("max_fault_rise", text), True
 
 
 def _is_flat(pairs: Pairs) -> bool:

@@ -30,7 +30,10 @@ def reference_rows(pairs: Sequence[tuple[Responses, Responses]], verifiers: Sequ
         else:
             text = (gold_text(baseline, verifier) if verifier else None) or gold_text(baseline)
         if isinstance(text, str) and text.strip():
-            rows.append(replace(baseline, responses=(text,), finish_reasons=(_ending(text, baseline),)))
+            plain: dict[str, Any] = {"episodes": ()} if hasattr(baseline, "episodes") else {}
+            rows.append(
+                replace(baseline, responses=(text,), finish_reasons=(_ending(text, baseline),), **plain)
+            )
     return rows
 
 
@@ -58,5 +61,7 @@ def _plain(text: str) -> str:
 
 def _ending(gold: str, baseline: Responses) -> str:
     """A gold answer that is longer than a truncated response would not fit into `max_tokens` either."""
+    if getattr(baseline, "episodes", ()):  # its turns or its tools' results may have used up the room
+        return "stop"
     is_too_long = baseline.cut.all() and all(len(text) < len(gold) for text in baseline.responses)
     return "length" if is_too_long else "stop"

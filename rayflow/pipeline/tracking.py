@@ -39,6 +39,7 @@ _SECTIONS = (
     "quality",
     "benchmarks",
     "gains",
+    "episodes",
     "choice",
     "second_opinions",
     "drift",

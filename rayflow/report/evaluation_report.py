@@ -14,6 +14,7 @@ from rayflow.config.evaluate import EvaluateConfig, SideOptions
 from rayflow.core import formatting as words
 from rayflow.core.rows import Answers
 from rayflow.evaluation.collapse import Collapse, collapse
+from rayflow.evaluation.episodes import final_answers
 from rayflow.evaluation.measures import Measures
 from rayflow.evaluation.side_by_side import Agreement, SideBySide, agreement
 from rayflow.pipeline.plan import Plan
@@ -38,6 +39,7 @@ from rayflow.report.benchmarks import (
 )
 from rayflow.report.charts import Figure
 from rayflow.report.criteria import SHOWN, CriteriaSection, criteria_sections, criteria_summary
+from rayflow.report.episodes import EpisodesSection, episodes_section
 from rayflow.report.histograms import Layer, overlaid
 from rayflow.report.job import JobReport, failure_notes, job_facts, job_sections, summary_of, time_card
 from rayflow.report.names import data_name, model_name, title_of
@@ -105,6 +107,7 @@ class EvaluationReport(JobReport):
         benchmark_baseline: the model that the policy is compared with there.
         collapse: both sides' responses by their words; None beside targets.
         criteria: of each reward that has a judge.
+        episodes: None without an environment.
         verdict: None until both sides are measured.
     """
 
@@ -129,6 +132,7 @@ class EvaluationReport(JobReport):
     benchmark_baseline: str = ""
     collapse: Collapse | None = None
     criteria: tuple[CriteriaSection, ...] = ()
+    episodes: EpisodesSection | None = None
     verdict: StoredVerdict | None = None
 
 
@@ -141,6 +145,7 @@ def content(data: EvaluationReport) -> dict[str, Any]:
         `policy_thought_tokens` and `baseline_thought_tokens` (means; null for a side that does not think),
         `judge_agreement` (an `Agreement` by each reward's name), `benchmarks` (see `benchmarks_summary`), `collapse`;
         `criteria` (a `CriteriaSection` for each reward that has a judge); `choice` (the verdict);
+        `episodes`, only with an environment (see `EpisodesSection.summary`);
         of `rayflow.evaluation.measures.Measures` the fields `rewards`, `diversity`, `kl` and `side_by_side`.
     """
     names = ("policy", "baseline", "sft", "prompts", "sampling", "judge", "policy_cut", "baseline_cut")
@@ -150,6 +155,7 @@ def content(data: EvaluationReport) -> dict[str, Any]:
     own["criteria"] = criteria_summary(data.criteria)
     own["choice"] = data.verdict and choice_summary(data.verdict)
     own["collapse"] = data.collapse and data.collapse.summary()
+    own |= {"episodes": data.episodes.summary()} if data.episodes else {}
     own["judge_agreement"] = {name: asdict(each) for name, each in data.agreements.items()}
     for side, thoughts in (("policy", data.policy_thoughts), ("baseline", data.baseline_thoughts)):
         own[f"{side}_thought_tokens"] = mean_thoughts(thoughts)
@@ -184,6 +190,8 @@ def sections(data: EvaluationReport) -> Iterator[Section]:
     lengths, figures = _lengths_phrase(data), responses(data)
     if data.rewards:
         yield Section("evaluation/rewards", "Win rates", {"lengths": lengths, "figures": figures})
+    if data.episodes:
+        yield data.episodes.section(data.baseline, data.policy)
     if data.criteria:
         yield Section("run/criteria", "Criteria", {"num_shown": SHOWN})
     if data.judge:
@@ -321,6 +329,11 @@ def collect(plan: Plan) -> EvaluationReport:
     policy, baseline = _side_in_words(config.policy), _side_in_words(config.baseline)
     if policy == baseline:  # two folders of one name
         policy, baseline = f"policy ({policy})", f"baseline ({baseline})"
+    finals = final_answers(first)
+    episodes = {
+        "baseline": (each for _, row in first for each in row.episodes),
+        "policy": (each for row, _ in first for each in row.episodes),
+    }
     judge, benchmarks = config.side_by_side, benchmark_sections(plan)
     return EvaluationReport(
         **job_facts(plan),
@@ -351,7 +364,8 @@ def collect(plan: Plan) -> EvaluationReport:
         policy_cut=_cut(plan, "policy") if measured else None,
         baseline_cut=_cut(plan, "baseline") if measured else None,
         log_ratios=_log_ratios(plan, stage) if measured and stage.divergent else None,
-        collapse=collapse(first) if first and not config.baseline.target else None,
+        collapse=collapse(finals) if finals and not config.baseline.target else None,
+        episodes=episodes_section(episodes),
         samples=samples_section(first, NUM_SAMPLES, config.seed) if first else None,
     )
 
@@ -460,6 +474,7 @@ def notes(data: EvaluationReport) -> list[str]:
     if data.policy_cut is not None and stops_less(data.policy_cut, data.baseline_cut):
         shares = data.policy_cut, data.baseline, data.baseline_cut
         remarks.append(f"{unstopped_note(words.the(data.policy), *shares)} {AGAINST_CUTS}")
+    remarks += data.episodes.notes() if data.episodes else ()
     if found.side_by_side is not None:
         remarks += _judge_notes(found.side_by_side)
     if found.kl is not None:

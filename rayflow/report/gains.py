@@ -22,7 +22,7 @@ from rayflow.evaluation.win_rate import compare
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.report.compared import compared_stages
-from rayflow.report.samples import Sample
+from rayflow.report.samples import Sample, shown_episode
 from rayflow.rewards.base import RewardNeeds
 from rayflow.rewards.guards import Guards
 from rayflow.rewards.judge.reward import JudgeReward
@@ -192,6 +192,8 @@ def _example(
         baseline_reward=float(baseline.rewards[i]),
         policy_response=policy.responses[i],
         policy_reward=float(policy.rewards[i]),
+        baseline_episode=shown_episode(baseline.episodes, i),
+        policy_episode=shown_episode(policy.episodes, i),
     )
     return sample, len(changed) / total
 

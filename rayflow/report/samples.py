@@ -3,15 +3,45 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
 from rayflow.core.rows import Answered, Answers
 from rayflow.core.seeds import derive
+from rayflow.environments.episode import read_episode
+from rayflow.environments.transcript import ENDINGS, Line, transcript
 
 NUM_SAMPLES = 12
 """Prompts that a report shows."""
+_RESULT_CHARS = 600
+
+
+@dataclass(frozen=True)
+class ShownEpisode:
+    """An episode for a page, with long tool results shortened. `ending` is "" if it came to an answer."""
+
+    lines: tuple[Line, ...]
+    ending: str
+
+    def brief(self, answer: str) -> str:
+        """Its calls, and then its final answer or its ending, for one line of a terminal."""
+        calls = [each.text for each in self.lines if each.kind == "call"]
+        return " → ".join([*calls, f"{answer} ({self.ending})".strip() if self.ending else answer])
+
+
+def shown_episode(episodes: Sequence[str], index: int = 0) -> ShownEpisode | None:
+    """One entry of the column `episodes`; None where that is empty."""
+    if not episodes:
+        return None
+    episode = read_episode(episodes[index])
+    lines = tuple(
+        replace(each, text=f"{each.text[:_RESULT_CHARS]} […]")
+        if each.kind in ("result", "error") and len(each.text) > _RESULT_CHARS
+        else each
+        for each in transcript(episode)
+    )
+    return ShownEpisode(lines, "" if episode.ending == "answer" else ENDINGS[episode.ending])
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -24,6 +54,8 @@ class Sample:
     baseline_reward: float | None
     policy_response: str
     policy_reward: float | None
+    baseline_episode: ShownEpisode | None = None
+    policy_episode: ShownEpisode | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -68,6 +100,8 @@ def samples_section(rows: Sequence[tuple[Answers, Answers]], count: int, seed: i
             baseline_reward=_first_reward(baseline),
             policy_response=policy.responses[0],
             policy_reward=_first_reward(policy),
+            baseline_episode=shown_episode(baseline.episodes),
+            policy_episode=shown_episode(policy.episodes),
         )
         for policy, baseline in (rows[i] for i in draw(len(rows), count=count, seed=drawn_with))
     )

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 
 from rayflow.core import formatting as words
-from rayflow.core.rows import THINKING, Accepted, Endings, LimitedPairs, Orders, Scores
+from rayflow.core.rows import THINKING, Accepted, Endings, Episodes, LimitedPairs, Orders, Scores
 from rayflow.core.schema import flat, place_in_list, view
 from rayflow.pairing.right_wrong import RightWrong
 from rayflow.pipeline.plan import Plan
@@ -22,6 +22,7 @@ from rayflow.pipeline.stages.reference import Mismatch, is_recomputed, mismatch_
 from rayflow.report import outcomes
 from rayflow.report.charts import Figure
 from rayflow.report.distributions import Bins, distributions
+from rayflow.report.episodes import cut_at_max_tokens
 from rayflow.report.histograms import Layer, Values, any_below_zero, mean_of, overlaid, size_of
 from rayflow.report.page import Card
 from rayflow.report.win_rate import CUT_WARNING, against_cuts
@@ -247,8 +248,8 @@ def selection_section(
 
 def _selected(sources: Sequence[Artifact], target: int, scored: bool) -> Iterator[dict[str, np.ndarray]]:
     for index in each_shard(sources):
-        table = read_table(sources, index, view(Accepted, Endings, Scores if scored else None))
-        cut, drawn = flat(table.column("finish_reasons"), equal_to="length")
+        table = read_table(sources, index, view(Accepted, Endings, Episodes, Scores if scored else None))
+        cut, drawn = cut_at_max_tokens(table)
         unfinished, _ = flat(table.column("finish_reasons"), equal_to=THINKING)
         rewards, sizes = flat(table.column("rewards")) if scored else (np.empty(len(cut)), drawn)
         # Where scoring a further draw has failed, candidates behind the scored ones had no part in selection.

@@ -10,13 +10,14 @@ import numpy as np
 
 from rayflow.config import RunConfig
 from rayflow.core import formatting as words
-from rayflow.core.rows import THINKING, Answered, Answers, Endings
-from rayflow.core.schema import flat
+from rayflow.core.rows import THINKING, Answered, Answers, Endings, Episodes
+from rayflow.core.schema import flat, view
 from rayflow.evaluation.win_rate import WinRate
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_table
 from rayflow.report.charts import Figure
+from rayflow.report.episodes import cut_at_max_tokens
 from rayflow.report.histograms import Layer, Values, overlaid
 from rayflow.report.overlap import Overlap
 from rayflow.report.page import Card, share_card
@@ -154,11 +155,11 @@ def cut_share(sources: Sequence[Artifact]) -> float | None:
     """
     cut = total = 0
     for index in each_shard(sources):
-        table = read_table(sources, index, Endings)
+        table = read_table(sources, index, view(Endings, Episodes))
         if "finish_reasons" not in table.column_names:
             return None
-        reasons = table.column("finish_reasons")
-        (ended, _), (thinking, _) = (flat(reasons, equal_to=each) for each in ("length", THINKING))
+        ended, _ = cut_at_max_tokens(table)
+        thinking, _ = flat(table.column("finish_reasons"), equal_to=THINKING)
         cut, total = cut + int(ended.sum() + thinking.sum()), total + len(ended)
     return cut / total if total else None
 

@@ -12,6 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import numpy as np
+
+from rayflow.core.rows import num_sampled
+from rayflow.environments.episode import read_episode
 from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.plan import stored_stages
 from rayflow.pipeline.stages.role import Role
@@ -192,8 +196,11 @@ def _candidate(columns: dict[str, Any], index: int) -> dict[str, Any]:
     found: dict[str, Any] = {name.removesuffix("s"): _finite(value) for name, value in known.items()}
     if thoughts := (columns.get("thoughts") or {index: ""})[index]:
         found["thoughts"] = thoughts
+    if columns.get("episodes"):
+        found["episode"] = vars(read_episode(columns["episodes"][index]))
+        found["episode"]["reward"] = _finite(found["episode"]["reward"])
     if columns.get("token_ids"):
-        found["num_tokens"] = len(columns["token_ids"][index])
+        found["num_tokens"] = num_sampled(np.asarray(columns["token_ids"][index]))
     elif columns.get("num_tokens"):
         found["num_tokens"] = columns["num_tokens"][index]
     if columns.get("component_rewards"):

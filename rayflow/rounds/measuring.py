@@ -9,9 +9,11 @@ from itertools import islice
 import numpy as np
 
 from rayflow.config import RunConfig
+from rayflow.core.rows import Episodes, Texts
 from rayflow.core.rows import Scores as CandidateScores
-from rayflow.core.rows import Texts
+from rayflow.core.schema import view
 from rayflow.core.verdict_rules import Rule
+from rayflow.environments.transcript import whole_texts
 from rayflow.evaluation.verdict import Comparison
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import read_rows
@@ -157,5 +159,6 @@ def _first_candidates(plan: Plan) -> list[Sequence[str]]:
     if "sample" not in plan.artifacts:
         return []
     sources = [plan.artifacts["sample"]]
-    rows = (row for index in each_shard(sources) for row in read_rows(sources, index, Texts))
-    return [[text.strip() for text in row.responses] for row in islice(rows, _DIVERSITY_PROMPTS)]
+    rows = (row for index in each_shard(sources) for row in read_rows(sources, index, view(Texts, Episodes)))
+    texts = (whole_texts(row.responses, row.episodes) for row in islice(rows, _DIVERSITY_PROMPTS))
+    return [[text.strip() for text in each] for each in texts]

@@ -89,6 +89,7 @@ class Dataset(ABC):
         num_prompts: None while it is not known.
         right_reward: the lowest reward of a right response.
         attempt: of a table's version, the attempt that added its new rows.
+        has_episodes: whether it is known that its responses were sampled with tools.
     """
 
     root: Place
@@ -100,6 +101,7 @@ class Dataset(ABC):
     num_prompts: int | None
     right_reward: float = RIGHT_REWARD
     attempt: str | None = None
+    has_episodes: bool = False
 
     @abstractmethod
     def size_of(self, shard: int) -> int:

@@ -92,6 +92,11 @@ def _truncated(dataset: Dataset, values: Values) -> str:
     return " OR ".join(values(role, expression, any_stage=True) for role in (*dataset.sides, SOURCES))
 
 
+def _tool_errors(dataset: Dataset, values: Values) -> str:
+    expression = "len(list_filter(episodes, lambda e: json_array_length(e, '/errors') > 0)) > 0"
+    return values(_last_side(dataset), expression, any_stage=True)
+
+
 def _change(values: Values) -> str:
     mean = "list_avg(list_filter({}, lambda r: isfinite(r)))"
     after, before = (values(scores_of(side), mean.format("rewards")) for side in (AFTER, BEFORE))
@@ -165,10 +170,17 @@ FILTERS = {
     ),
     "truncated": Filter(
         "Truncated",
-        "A response reached max_tokens, or ended inside its reasoning trace",
+        "A response reached max_tokens or max_turns, or ended inside its reasoning trace",
         "truncated",
         _truncated,
         lambda dataset, graded: True,
+    ),
+    "tool-errors": Filter(
+        "Tool errors",
+        "A call was malformed, or its tool failed; in a comparison, one of the policy's",
+        "tool-errors",
+        _tool_errors,
+        lambda dataset, graded: dataset.has_episodes,
     ),
     "no-pair": Filter(
         "No pair",
@@ -203,12 +215,23 @@ def _searched(scope: str, dataset: Dataset, values: Values) -> list[str]:
         found = (f"len(list_filter({name}, lambda t: {within(item)})) > 0" for name in columns)
         return values(role, " OR ".join(found), any_stage=True)
 
+    def in_episodes(side: str) -> str:
+        def at(path: str, parameter: str = "$text") -> str:
+            return f"len(list_filter(json_extract_string(e, '$.{path}'), lambda t: {within('t', parameter)})) > 0"
+
+        # A search of the whole JSON would find its keys, such as "error", in every episode.
+        call = "turns[*].tool_calls[*].function"
+        parts = map(at, ("turns[*].content", "turns[*].reasoning_content", "errors[*]", f"{call}.name"))
+        test = " OR ".join([*parts, at(f"{call}.arguments", "$json_text")])
+        return values(side, f"len(list_filter(episodes, lambda e: {test})) > 0", any_stage=True)
+
     found = []
     if scope in ("all", "prompt"):
         found.append(values(PROMPTS, f"{within('prompt')} OR starts_with(prompt_id, $id_prefix)"))
         found.append(in_lists(PROMPTS, "messages", item="t.content"))
     if scope in ("all", "response"):
         found += [in_lists(role, "responses", "thoughts") for role in (*dataset.sides, SOURCES)]
+        found += map(in_episodes, dataset.sides)
     if scope in ("all", "reason"):
         found += [in_lists(scores_of(side), "reasons", "rationales", "criteria") for side in dataset.sides]
         found += [in_lists(JUDGE, "judge_answers"), "list_contains($failed_with_text, prompt_id)"]

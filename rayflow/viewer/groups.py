@@ -11,6 +11,8 @@ from typing import Any
 
 from rayflow.core.outcomes import TOLERANCE
 from rayflow.core.rows import SOURCE_COLUMN, THINKING
+from rayflow.environments.episode import SampledEpisode, read_episode, read_start
+from rayflow.environments.transcript import ENDINGS, transcript
 from rayflow.viewer.dataset import (
     AFTER,
     BEFORE,
@@ -37,7 +39,10 @@ TRUNCATED = ("length", THINKING)
 
 @dataclass(frozen=True)
 class Turn:
-    """A turn of a conversation; `role` is "" for plain text, and `calls` are its tool calls as JSON."""
+    """A turn of a conversation; `role` is "" for plain text, and `calls` are its tool calls as JSON.
+
+    Each line of a sampled episode's transcript is a turn, with the line's kind as its role.
+    """
 
     role: str
     content: str
@@ -61,6 +66,7 @@ class Response:
 
     Attributes:
         turns: of a response of several turns, in the place of `text`.
+        episode: what a sampled episode's `turns` were made from.
         accepted_as: its place in the order of acceptance, from 1.
         rewards: the parts of its reward, and an evaluation's other rewards.
         chosen_over, rejected_for: the other responses of its pairs.
@@ -70,6 +76,7 @@ class Response:
     text: str
     thoughts: str
     turns: Sequence[Turn]
+    episode: SampledEpisode | None
     finish_reason: str
     num_tokens: int | None
     logprob: float | None
@@ -89,9 +96,21 @@ class Response:
         return self.finish_reason in TRUNCATED
 
     @property
+    def warning(self) -> str:
+        """How it ended, unless with an answer."""
+        if self.episode and self.episode.ending != "answer":
+            return ENDINGS[self.episode.ending]
+        return {"length": "truncated", THINKING: "no answer"}.get(self.finish_reason, "")
+
+    @property
+    def has_errors(self) -> bool:
+        return bool(self.episode and self.episode.errors)
+
+    @property
     def texts(self) -> list[str]:
         """What a search can find in it."""
-        return [self.text, self.thoughts, self.reason, self.rationale, self.origin, self.origin_model]
+        texts = [self.text, self.thoughts, self.reason, self.rationale, self.origin, self.origin_model]
+        return texts + [turn.content for turn in self.turns]
 
 
 @dataclass(frozen=True)
@@ -202,6 +221,9 @@ def group_of(dataset: Dataset, position: Position, row: StoredRow, failures: Seq
         Side(key, label, _responses(dataset, row, key, several.get("answers", ())))
         for key, label in dataset.sides.items()
     ]
+    if stored := next(filter(None, (_merged(row, key).get("episode_start") for key in dataset.sides)), ""):
+        start = read_start(stored)
+        several = {"tools": start.tools, "context": start.messages(prompt["messages"])}
     by_index = {each.index: each for each in sides[0].responses}
     judgements = _judgements(_merged(row, JUDGE))
     tasks = (_merged(row, scores_of(side.key)).get("task") for side in sides)
@@ -255,12 +277,17 @@ def _responses(
         for place, values in enumerate(scores.get("component_rewards", ()))
     ]
     rewards += [(name, other["rewards"]) for name, other in row.get(other_scores_of(side), ())]
+    episodes = {index: read_episode(each) for index, each in enumerate(said.get("episodes", ()))}
+    turns = {index: [_turn(turn) for turn in each] for index, each in enumerate(answers)}
+    for index, episode in episodes.items():
+        turns[index] = [Turn(line.kind, line.text) for line in transcript(episode)]
     found = [
         Response(
             index=index,
             text=text,
-            thoughts=_at(said, "thoughts", index) or "",
-            turns=[_turn(turn) for turn in answers[index]] if index < len(answers) else (),
+            thoughts="" if episodes else _at(said, "thoughts", index) or "",
+            turns=turns.get(index, ()),
+            episode=episodes.get(index),
             finish_reason=_at(said, "finish_reasons", index) or "",
             num_tokens=_at(said, "num_tokens", index),
             logprob=_number(_at(said, "logprobs", index)),

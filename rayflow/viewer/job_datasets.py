@@ -9,10 +9,10 @@ from functools import cached_property
 from itertools import accumulate
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from rayflow.core import formatting as words
 from rayflow.core.outcomes import RIGHT_REWARD
+from rayflow.core.rows import num_sampled
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.stages.role import ComparedModel, Purpose, Role
 from rayflow.report.compared import compared_stages
@@ -176,6 +176,9 @@ class StageDataset(Dataset):
         self.key, self.title, self.sides, self._result = key, title, sides, result
         self._stages = {role: found for role, wanted in names.items() if (found := named(wanted))}
         self.roles = self._stages.keys()
+        self.has_episodes = any(
+            "environment" in stage.identity for side in sides for stage in self._stages.get(side, ())
+        )
         self.failing = [
             stage for stage in named({*also_failing}.union(*names.values())) if stage.may_have_failures
         ]
@@ -299,11 +302,11 @@ def _rows_by_id(stage: StoredStage, shard: int, ids: Sequence[str]) -> dict[str,
 
 
 def _columns(table: pa.Table, place: int) -> Columns:
-    """One row, with token counts in the place of token ids."""
+    """One row, with the numbers of sampled tokens in the place of token ids."""
     row = table.slice(place, 1)
     (columns,) = row.drop_columns(
         [name for name in row.column_names if name.endswith("token_ids")]
     ).to_pylist()
     if "token_ids" in row.column_names:
-        columns["num_tokens"] = pc.list_value_length(pc.list_flatten(row["token_ids"])).to_pylist()
+        columns["num_tokens"] = [num_sampled(ids.values.to_numpy()) for ids in row["token_ids"][0]]
     return columns

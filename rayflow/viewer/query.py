@@ -28,7 +28,7 @@ MEMORY_LIMIT = "1GB"
 _SHORTEST_ID = 8
 """Shorter texts would match the beginning of some prompt id by chance."""
 _TEXT_LISTS = (
-    *("responses", "thoughts", "finish_reasons", "origins", "origin_models"),
+    *("responses", "thoughts", "episodes", "finish_reasons", "origins", "origin_models"),
     *("reasons", "rationales", "criteria", "judge_answers"),
 )
 _COLUMNS = {

@@ -61,7 +61,11 @@ def preview(side: Side, group: Group, sought: str, show: Sequence[str]) -> list[
     """The few responses that a list shows, by reward: those searched for, the first pair, the best and the worst."""
     count, every = 4 if len(group.sides) == 1 else 2, side.responses
     hits = [
-        each for each in every if contains(each.texts, sought) or ("truncated" in show and each.is_truncated)
+        each
+        for each in every
+        if contains(each.texts, sought)
+        or ("truncated" in show and each.is_truncated)
+        or ("tool-errors" in show and each.has_errors)
     ]
     paired = [each for pair in group.pairs[:1] for each in (pair.chosen, pair.rejected)]
     wanted = [*hits[: count - 1], *paired, *every[:1], *every[-1:], *hits, *every]

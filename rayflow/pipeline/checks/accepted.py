@@ -9,7 +9,7 @@ from typing import Any
 
 from rayflow.config import RunConfig
 from rayflow.core.options import build
-from rayflow.core.rows import Accepted, PreferencePairs, Prompt, Responses
+from rayflow.core.rows import Accepted, Episodes, PreferencePairs, Prompt, Responses, SampledResponses
 from rayflow.core.schema import view
 from rayflow.evaluation.limits import check_limits
 from rayflow.pipeline.stages.base import read_rows
@@ -47,18 +47,19 @@ def accepted_warning(config: RunConfig, rows: Iterable[Mapping[str, Any]]) -> st
 
 
 def _taken(prompt: dict[str, Any], row: Mapping[str, Any], places: Sequence[int]) -> Responses:
-    reasons = row.get("finish_reasons") or ()
-    return Responses(
+    reasons, episodes = row.get("finish_reasons") or (), row.get("episodes") or ()
+    return SampledResponses(
         **prompt,
         responses=tuple(row["responses"][place] for place in places),
         finish_reasons=tuple(reasons[place] for place in places if reasons),
+        episodes=tuple(episodes[place] for place in places if episodes),
     )
 
 
 def stored_accepted_warning(config: RunConfig, artifacts: Mapping[str, Artifact]) -> str:
     """The same for the stages of a run that samples."""
     sources = [artifacts[name] for name in ("prompts", "sample", "select", "pair")]
-    columns = view(Responses, Accepted, PreferencePairs)
+    columns = view(Responses, Episodes, Accepted, PreferencePairs)
     return accepted_warning(
         config, (vars(row) for i in each_shard(sources) for row in read_rows(sources, i, columns))
     )

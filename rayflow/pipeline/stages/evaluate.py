@@ -11,10 +11,12 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+import numpy as np
+
 from rayflow.config import EvaluationOptions
 from rayflow.config.evaluate import IntervalOptions
 from rayflow.core.options import KindOptions, build
-from rayflow.core.rows import Answered, Answers, ComparedVerdict, Failure, Prompt, Verdict
+from rayflow.core.rows import FAILED, Answered, Answers, ComparedVerdict, Failure, Prompt, Verdict
 from rayflow.core.schema import to_table, view
 from rayflow.errors import DataError, RewardError
 from rayflow.evaluation.win_rate import comparable, compare_all, compared_verdict
@@ -113,15 +115,31 @@ class EvaluateStage(WholeStage):
 
 
 def on_one_scale(pairs: Sequence[tuple[Answered, Answered]], reward: Any) -> list[tuple[Answered, Answered]]:
-    """The (policy, baseline) rows whose rewards can be compared, with the rewards that count."""
-    scaled = (_on_one_scale(*pair, reward) for pair in pairs if on_same_criteria(*pair))
+    """The (policy, baseline) rows whose rewards can be compared, with the rewards that count.
+
+    An episode that failed gets 0, or the lowest reward of these rows if that is lower. With the reward of the other
+    side's answer, as `comparable` would give it, the mean reward would not show the failure.
+    """
+    answers = (row.rewards[~row.unfinished] for pair in pairs for row in pair)
+    lowest = float(min((np.nanmin(each, initial=0.0) for each in answers), default=0.0))
+    scaled = (_on_one_scale(*pair, reward, lowest) for pair in pairs if on_same_criteria(*pair))
     return [pair for pair in scaled if pair is not None]
 
 
-def _on_one_scale(policy: Answered, baseline: Answered, reward: Any) -> tuple[Answered, Answered] | None:
+def _on_one_scale(
+    policy: Answered, baseline: Answered, reward: Any, lowest: float
+) -> tuple[Answered, Answered] | None:
     """See `comparable`."""
-    unfinished = policy.unfinished, baseline.unfinished
-    rewards = comparable((policy.rewards, baseline.rewards), unfinished, is_verified(reward, policy))
+    verified = is_verified(reward, policy)
+
+    def side(row: Answered) -> tuple[np.ndarray, np.ndarray]:
+        if verified or FAILED not in row.finish_reasons:
+            return row.rewards, row.unfinished
+        failed = np.array(row.finish_reasons) == FAILED
+        return np.where(failed, lowest, row.rewards), row.unfinished & ~failed
+
+    (own, own_unfinished), (other, other_unfinished) = side(policy), side(baseline)
+    rewards = comparable((own, other), (own_unfinished, other_unfinished), verified)
     return rewards and (replace(policy, rewards=rewards[0]), replace(baseline, rewards=rewards[1]))
 
 

@@ -9,9 +9,10 @@ from dataclasses import dataclass, replace
 import numpy as np
 
 from rayflow.core.options import KindOptions, build
-from rayflow.core.rows import Lengths, Scores, Task, Texts
+from rayflow.core.rows import Episodes, Lengths, Scores, Task, Texts
 from rayflow.core.schema import view
 from rayflow.core.seeds import derive, rng
+from rayflow.environments.transcript import whole_texts
 from rayflow.errors import ArtifactError, ConfigError, DataError
 from rayflow.pairing.right_wrong import RightWrong
 from rayflow.pipeline.plan import Plan
@@ -132,7 +133,10 @@ def diagnose_run(
     size = _size(plan, scored, task)
     num_prompts = sum(len(_places(scored, index, task, size)) for index in range(scored.num_shards))
     config = plan.config
-    ids, sample = draw_sample([sampled, scored], num_prompts, config.seed, task=task, size=size)
+    by_answer = getattr(config.select, "text_keyed", False)
+    ids, sample = draw_sample(
+        [sampled, scored], num_prompts, config.seed, task=task, size=size, by_answer=by_answer
+    )
     num_candidates = sample.rewards.shape[1]
     # A pair needs two accepted responses, but accepting two of two leaves no beta to diagnose.
     fewest = 2 if plan.method is not None and plan.method.unit == "pairs" and num_candidates > 2 else 1
@@ -175,6 +179,7 @@ def draw_sample(
     limit: int = MAX_SAMPLED,
     task: str | None = None,
     size: int | None = None,
+    by_answer: bool = False,
 ) -> tuple[list[str], Sample]:
     """At most `limit` prompts, drawn by the run's seed: their ids, and what `Sample` holds of them.
 
@@ -184,6 +189,7 @@ def draw_sample(
         seed: the run's.
         limit: prompts drawn; all if there are no more.
         task, size: only the prompts of this task, and with this number of candidates; None for all.
+        by_answer: whether episodes with the same final answer count as equal, as `select.text_keyed` has it.
     """
     chosen = np.sort(rng(seed, "diagnose").choice(num_prompts, min(limit, num_prompts), replace=False))
     ids, rewards, lengths, texts = [], [], [], []
@@ -192,12 +198,15 @@ def draw_sample(
         places = _places(sources[-1], index, task, size)
         stop = start + len(places)
         inside = places[chosen[np.searchsorted(chosen, start) : np.searchsorted(chosen, stop)] - start]
-        for row in read_rows(sources, index, view(Scores, Lengths, Texts), inside) if inside.size else []:
+        for row in (
+            read_rows(sources, index, view(Scores, Lengths, Texts, Episodes), inside) if inside.size else []
+        ):
             ids.append(row.prompt_id)
             rewards.append(row.rewards)
             lengths.append(row.num_tokens)  # of what the reward has judged, not of thoughts before it
             codes: dict[str, int] = {}
-            texts.append(np.array([codes.setdefault(text, len(codes)) for text in row.responses]))
+            whole = row.responses if by_answer else whole_texts(row.responses, row.episodes)
+            texts.append(np.array([codes.setdefault(text, len(codes)) for text in whole]))
         start = stop
     return ids, Sample(rewards=stacked(rewards), lengths=stacked(lengths), texts=stacked(texts))
 
