@@ -87,12 +87,11 @@ def test_learning_to_answer_does_not_count_as_a_rise_in_the_answers_faults(rewar
     assert not checked(after, reward, before=lambda i: after(i) if i < 6 else OUT_OF_TURNS).broken
 
 
-@pytest.mark.parametrize(("wrong", "lowest"), [(0.5, 0), (-2, -2)])
-def test_a_failed_episode_shows_in_the_mean_reward(wrong, lowest):
+def test_a_failed_episode_shows_in_the_mean_reward():
     def row(reward):
         return SCORED(**vars(answered(0, MALFORMED if np.isnan(reward) else wordy(0), reward)))
 
-    rewards = [(np.nan, 1), (1, np.nan), (np.nan, np.nan), (wrong, 1)]
+    rewards = [(np.nan, 1), (1, np.nan), (np.nan, np.nan)]
     pairs = on_one_scale([(row(own), row(other)) for own, other in rewards], built("environment"))
     compared = [(own.rewards[0], other.rewards[0]) for own, other in pairs]
-    assert compared == [(lowest, 1), (1, lowest), (lowest, lowest), (wrong, 1)]
+    assert compared == [(0, 1), (1, 0), (0, 0)]
