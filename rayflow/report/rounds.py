@@ -10,7 +10,7 @@ from typing import Any
 
 from rayflow import __version__
 from rayflow.core import formatting as words
-from rayflow.core.rows import Responses, Scores
+from rayflow.core.rows import Answers, Scores
 from rayflow.core.verdict_rules import Outcome
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.plan import stored_stages
@@ -20,6 +20,7 @@ from rayflow.pipeline.stored_roles import read_roles
 from rayflow.pipeline.verdict.record import StoredVerdict, read_verdict
 from rayflow.report.charts import Axis, Chart, Figure, Guide, Point, Series
 from rayflow.report.compared import compared_stages
+from rayflow.report.episodes import sections_of_round
 from rayflow.report.method_name import method_fact
 from rayflow.report.page import (
     SCHEMA_VERSION,
@@ -31,6 +32,7 @@ from rayflow.report.page import (
     moment,
     strict,
 )
+from rayflow.report.samples import ShownEpisode, shown_episode
 from rayflow.report.verdict import missed_loss_sentence
 from rayflow.results.result import result_round
 from rayflow.rounds.history import REWARD, SECONDS, START, History, Result, read_history, round_name
@@ -54,6 +56,7 @@ class Change:
     text: str
     reward: float | None
     is_result: bool
+    episode: ShownEpisode | None
 
 
 @dataclass(frozen=True)
@@ -118,6 +121,8 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
         Section("rounds/progress", "Progress", {"figures": _figures(history, result)}),
         Section("rounds/rounds", "Rounds", table),
     ]
+    if "episodes" in chosen:
+        sections += sections_of_round(root / round_name(shown or 1), _model_name(shown or 1))
     if followed := _followed(root, history, result):
         values = {"followed": followed, "part": _part(history)}
         sections.append(Section("rounds/responses", "Responses as they change", values, link="Responses"))
@@ -427,24 +432,25 @@ def _span(first: int, last: int) -> str:
 
 def _followed(root: Place, history: History, result: int) -> list[FollowedPrompt]:
     """The first prompts, which nobody has picked."""
-    responses: dict[str, list[tuple[int, str, float | None]]] = {}
+    responses: dict[str, list[tuple[int, str, float | None, ShownEpisode | None]]] = {}
     texts: dict[str, str] = {}
     for number in (START, *history.results):
         run, side = root / round_name(number or 1), "policy" if number else "baseline"
         for row, reward in _first_rows(run, _part(history), side):
             texts[row.prompt_id] = row.messages[0]["content"] if len(row.messages) == 1 else row.text
-            responses.setdefault(row.prompt_id, []).append((number, row.responses[0], reward))
+            first = number, row.responses[0], reward, shown_episode(row.episodes)
+            responses.setdefault(row.prompt_id, []).append(first)
     followed = []
     for prompt_id, rows in itertools.islice(responses.items(), NUM_PROMPTS):
         changes = []
-        for (text, reward), equal in itertools.groupby(rows, key=lambda each: each[1:]):
-            numbers = [number for number, _, _ in equal]
-            changes.append(Change(_span(numbers[0], numbers[-1]), text, reward, result in numbers))
+        for (text, reward, episode), equal in itertools.groupby(rows, key=lambda each: each[1:]):
+            numbers = [number for number, *_ in equal]
+            changes.append(Change(_span(numbers[0], numbers[-1]), text, reward, result in numbers, episode))
         followed.append(FollowedPrompt(prompt_id, texts[prompt_id], changes))
     return followed
 
 
-def _first_rows(run: Place, purpose: Purpose, side: str) -> list[tuple[Responses, float | None]]:
+def _first_rows(run: Place, purpose: Purpose, side: str) -> list[tuple[Answers, float | None]]:
     """Of a model's first shard, each with its first response's reward. Empty for a round that was not measured."""
     folders = {name: each[-1] for name, each in stored_stages(run).items()}
     stages = compared_stages(read_roles(run, sorted(folders, key=lambda name: folders[name].name)), purpose)
@@ -453,7 +459,7 @@ def _first_rows(run: Place, purpose: Purpose, side: str) -> list[tuple[Responses
     names = (stages.prompts, stages.responses[side], stages.scores.get(side))
     sources = [Artifact(folders[name]) for name in names if name]
     try:
-        rows = read_rows(sources[:2], 0, Responses)
+        rows = read_rows(sources[:2], 0, Answers)
         scored = read_rows(sources[2:], 0, Scores) if sources[2:] else []
     except ArtifactError:  # damage is for `rayflow verify` to report, and must not cost the page
         return []

@@ -16,6 +16,7 @@ from typing import Any
 from rayflow.core import formatting as words
 from rayflow.core.verdict_rules import Outcome
 from rayflow.evaluation.collapse import Collapse, collapse
+from rayflow.evaluation.episodes import final_answers
 from rayflow.pipeline.gpu_hours import gpu_hours
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.measure import answered_rows
@@ -32,6 +33,7 @@ from rayflow.report.benchmarks import (
     benchmarks_text,
 )
 from rayflow.report.criteria import SHOWN, CriteriaSection, criteria_sections, criteria_summary
+from rayflow.report.episodes import EpisodesSection, episodes_of_run
 from rayflow.report.gains import (
     GainsSection,
     checked_gains,
@@ -63,7 +65,7 @@ from rayflow.report.origins import (
 from rayflow.report.overlap import overlaps
 from rayflow.report.page import Card, Fact, Page, Section, attributes, moment
 from rayflow.report.rounds import outcome_of
-from rayflow.report.samples import NUM_SAMPLES, Sample, SamplesSection, samples_section
+from rayflow.report.samples import NUM_SAMPLES, Sample, SamplesSection, ShownEpisode, samples_section
 from rayflow.report.selection import (
     BIAS_WARNING,
     PairingSection,
@@ -138,6 +140,7 @@ class ReportData(JobReport):
         gains: None unless the reward is a verifier, has guards or goes by task.
         answers: None unless the reward compares with gold answers.
         criteria: of a reward that has a judge.
+        episodes: None without an environment.
         origins: None unless other models than the policy have answered the training prompts.
         gpu_hours: of all stages; None where none had a GPU.
         collapse: the held-out responses by their words; None before the evaluation, or beside targets.
@@ -173,6 +176,7 @@ class ReportData(JobReport):
     gains: GainsSection | None = None
     answers: AnswersSection | None = None
     criteria: tuple[CriteriaSection, ...] = ()
+    episodes: EpisodesSection | None = None
     origins: OriginsSection | None = None
     gpu_hours: float | None = None
     collapse: Collapse | None = None
@@ -237,6 +241,7 @@ def collect(plan: Plan) -> ReportData:
     is_objected = verdict is not None and (verdict.better is False or verdict.outcome == Outcome.WORSE)
     topic_column = needs.guards.topic_column if needs.guards else None
     label = baseline_label(baseline_name(config), is_start(config))
+    finals = final_answers(pairs)
     return ReportData(
         **job_facts(plan),
         **_round_facts(config.root),
@@ -263,9 +268,10 @@ def collect(plan: Plan) -> ReportData:
         gains=gains_section(plan, needs, pairs),
         answers=answers_section(plan, [] if plan.is_untrained else [row for row, _ in pairs]),
         criteria=criteria_sections(plan),
+        episodes=episodes_of_run(plan),
         origins=origins_section(plan),
         gpu_hours=gpu_hours(plan),
-        collapse=collapse(pairs, topic_column) if pairs and config.evaluate.baseline == "sft" else None,
+        collapse=collapse(finals, topic_column) if finals and config.evaluate.baseline == "sft" else None,
         selection=selection_of(plan) if "select" in done else None,
         pairing=pairing_section(done["pair"]) if "pair" in done and "pairing" not in absent else None,
         reference=reference_of(plan) if "reference" in done else None,
@@ -365,6 +371,8 @@ def sections(data: ReportData, findings: Sequence[str]) -> Iterator[Section]:
             "figures": evaluation_figures(evaluation) if evaluation else [],
         }
         yield Section("run/evaluation", f"Result on {prompts_are} prompts", values, link="Result")
+    if data.episodes:
+        yield data.episodes.section(baseline, "trained model")
     if data.criteria:
         yield Section("run/criteria", "Criteria", {"num_shown": SHOWN})
     if data.gains:
@@ -462,12 +470,15 @@ def _sample_text(heading: str, chosen: Sample) -> str:
         told = "" if reward is None else f" ({words.reward(reward, *rewards)})"
         return f"  {name + told:<16} {' '.join(''.join(c if c.isprintable() else ' ' for c in text).split())}"
 
+    def brief(answer: str, episode: ShownEpisode | None) -> str:
+        return episode.brief(answer) if episode else answer
+
     return "\n".join(
         (
             heading,
             line("Prompt", chosen.prompt),
-            line("Before", chosen.baseline_response, chosen.baseline_reward),
-            line("After", chosen.policy_response, chosen.policy_reward),
+            line("Before", brief(chosen.baseline_response, chosen.baseline_episode), chosen.baseline_reward),
+            line("After", brief(chosen.policy_response, chosen.policy_episode), chosen.policy_reward),
         )
     )
 
@@ -533,7 +544,7 @@ def summary(data: ReportData) -> dict[str, Any]:
             `adaptive` and `tasks`, with a verifier, adaptive sampling and a reward by task;
         `benchmarks`: see `benchmarks.benchmarks_summary`;
         `gains`: see `gains.gains_summary`; `collapse`: `baseline` and `policy` (`TextStats`), `shared_phrase`, `signs`;
-        `criteria`, `origins` (see the files of these names) and `gpu_hours`, each only in a run that has any;
+        `criteria`, `episodes`, `origins` (see the files of these names) and `gpu_hours`, each only in a run with any;
         `classification`: see `Classification`; only where the gold answers are labels; `confidence`: see `Kept`;
         `position_bias`: list of `source`, `num_comparisons`, `changed` (share), `mean_difference`;
         `pairing`: `num_pairs`, `num_prompts`, `num_by_ranker`, `num_left_out`, `margin` (mean);
@@ -575,6 +586,7 @@ def summary(data: ReportData) -> dict[str, Any]:
         content["confidence"] = [asdict(each) for each in data.answers.confidence]
     if data.answers and data.answers.labels:
         content["classification"] = asdict(data.answers.labels)
+    content |= {"episodes": data.episodes.summary()} if data.episodes else {}
     content |= {"origins": origins_summary(data.origins)} if data.origins else {}
     content |= {} if data.gpu_hours is None else {"gpu_hours": data.gpu_hours}
     return summary_of(data, notes(data), content)
@@ -587,6 +599,7 @@ def notes(data: ReportData) -> list[str]:
     if evaluation and data.verdict and data.verdict.second:  # the note would ask for a second opinion
         evaluation = replace(evaluation, optimised=False)
     found = evaluation_notes(evaluation, penalty) if evaluation else []
+    found += data.episodes.notes() if data.episodes else ()
     found += benchmark_notes(data.benchmarks)
     found += origins_notes(data.origins) if data.origins else []
     found += selection_notes(data.selection, penalty) if data.selection else []

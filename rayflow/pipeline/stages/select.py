@@ -296,7 +296,8 @@ def _nothing(prompt_id: str, accepted: np.ndarray, num_candidates: int) -> Failu
         return failure_of(
             prompt_id,
             UNANSWERED,
-            f"all accepted responses (of {num_candidates} candidates) ended inside the reasoning trace",
+            f"all accepted responses (of {num_candidates} candidates) ended inside the reasoning trace, or are "
+            "episodes that failed",
         )
     return failure_of(prompt_id, NOTHING, f"of {num_candidates} candidates")
 
