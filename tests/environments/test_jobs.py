@@ -23,6 +23,7 @@ from rayflow.errors import ConfigError, ModelError, StageError
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.evaluate import on_one_scale
 from rayflow.pipeline.stages.rubric import CriterionWeights
+from rayflow.pipeline.verdict.comparison import StoredSide, paired_sides
 from rayflow.plans.stored import open_plan
 from rayflow.rewards.rule import RuleReward
 from rayflow.storage.artifact import each_shard
@@ -149,3 +150,8 @@ def test_a_failed_episode_never_earns_the_other_models_reward(other, ending, exp
     ((policy, baseline),) = on_one_scale([(side(np.nan, "failed"), side(other, ending))], reward)
     assert (*policy.rewards, *baseline.rewards) == pytest.approx(expected)
     assert policy.rewards <= baseline.rewards
+    sides = (
+        {"a": side(np.nan, "failed"), "b": side(-9.0, "stop")},
+        {"a": side(other, ending), "b": side(-9.0, "stop")},
+    )
+    assert paired_sides(*(StoredSide(each, {}) for each in sides), reward)[0][0].rewards == [-9]

@@ -124,13 +124,19 @@ def paired_sides(policy: StoredSide, baseline: StoredSide, reward: Any) -> list[
     pairs = common if is_pairwise else on_one_scale(common, reward)
     lost = [(row, baseline.scored[key]) for key, row in policy.failed.items() if key in baseline.scored]
     won = [(policy.scored[key], row) for key, row in baseline.failed.items() if key in policy.scored]
-    if not (lost or won):
+    if not (lost or won or any(row.failed.any() for pair in pairs for row in pair)):
         return pairs
     rewards = np.concatenate([row.rewards for side in (policy, baseline) for row in side.scored.values()])
     lowest = float(np.nanmin(rewards, initial=-1.0 if is_pairwise else 0.0))
+    if not is_pairwise:  # where all rewards are negative, a failed episode has had nearly the other side's
+        pairs = [(_with_failures_at(lowest, own), _with_failures_at(lowest, other)) for own, other in pairs]
     failures = [(with_reward(own, lowest), other) for own, other in lost]
     failures += [(own, with_reward(other, lowest)) for own, other in won]
     return pairs + failures
+
+
+def _with_failures_at(lowest: float, row: Answered) -> Answered:
+    return replace(row, rewards=np.where(row.failed, np.minimum(row.rewards, lowest), row.rewards))
 
 
 def verdicts_on(pairs: Sequence[Pair], judged: Mapping[str, Verdict]) -> list[Verdict]:
