@@ -1,4 +1,4 @@
-"""The panel "Runs": run, train-reward, select, export, merge, publish."""
+"""The panel "Runs": run, train-reward, select, export, merge, publish, serve."""
 
 from __future__ import annotations
 
@@ -30,6 +30,8 @@ def register(app: typer.Typer) -> None:
     """Add these commands."""
     for command in (run, generate, train_reward, select, export, merge, publish):
         app.command(rich_help_panel=RUNS)(command)
+    passes_on = {"allow_extra_args": True, "ignore_unknown_options": True}
+    app.command(rich_help_panel=RUNS, context_settings=passes_on)(serve)
 
 
 def run(
@@ -109,11 +111,16 @@ def select(
 def export(
     run_folder: RunFolder,
     format: Annotated[
-        str, typer.Option(metavar="FORMAT", help="trl: the columns prompt, chosen and rejected.")
+        str,
+        typer.Option(
+            metavar="FORMAT", help="trl: the columns prompt, chosen and rejected. model: the trained model."
+        ),
     ] = "trl",
-    output: Annotated[Any, PlaceOption(metavar="FILE", help="A .jsonl or .parquet file.")] = None,
+    output: Annotated[
+        Any, PlaceOption(metavar="PATH", help="A .jsonl or .parquet file, or a new directory for the model.")
+    ] = None,
 ) -> None:
-    """Export the preference pairs, for TRL and other trainers."""
+    """Export the preference pairs, for TRL and other trainers, or the model, for vLLM, transformers and Ollama."""
     from rayflow.publish.export import export
 
     export(run_folder, format, output)
@@ -192,3 +199,19 @@ def publish(
     from rayflow.publish.send import publish
 
     publish(folder, repo, Wishes(preferences, version, license, base_model, model), public, dry_run)
+
+
+def serve(
+    context: typer.Context,
+    source: Annotated[
+        str, typer.Argument(help="A run directory, a nightly table, or any model.", show_default=False)
+    ],
+) -> None:
+    """Serve a model with vLLM's OpenAI-compatible server, on 127.0.0.1:8000.
+
+    The server adds the training's template and system message to each question. Options after the model, such as
+    --port, go to vLLM.
+    """
+    from rayflow.publish.serve import serve
+
+    serve(source, context.args)

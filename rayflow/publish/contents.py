@@ -32,6 +32,7 @@ from rayflow.plans.stored import open_any, open_plan, served_run
 from rayflow.report.data_set import CARD, write_data_set
 from rayflow.report.markdown import escape_markdown
 from rayflow.report.names import data_name, model_name, title_of
+from rayflow.results.export.files import write_small_files
 from rayflow.results.result import keeps_start, objection_to, refuse_unearned, result_note, run_of_model
 from rayflow.results.stored_config import first_round_config, stored_config
 from rayflow.results.tables import responses_are_given
@@ -136,12 +137,18 @@ def _model(plan: Plan, wishes: Wishes, scratch: Path) -> Contents:
     # Only what training has written: whatever else somebody has put there stays.
     checksums = read_json(folder / CHECKSUMS)
     files = {name: folder / name for name in (*checksums, PROMPT_FORMAT) if (folder / name).is_file()}
+    card = folder / CARD
+    if isinstance(config, RunConfig) and PROMPT_FORMAT in files:
+        (exported := scratch / "exported").mkdir()
+        files = {name: path for name, path in files.items() if name.endswith(".safetensors")}
+        files |= {name: exported / name for name in write_small_files(folder, exported)}
+        card, checksums = files.pop(CARD), read_json(files[CHECKSUMS])
     base = wishes.base_model or base_of(str(folder)) or _first_model(config)
     if ADAPTER in files:
         write_json(scratch / ADAPTER, read_json(files[ADAPTER]) | _named_on_hub(base))
         files[ADAPTER], checksums[ADAPTER] = scratch / ADAPTER, sha256_of(scratch / ADAPTER)
     write_json(files.setdefault(CHECKSUMS, scratch / CHECKSUMS), checksums)
-    header, text = _card_parts(folder / CARD)
+    header, text = _card_parts(card)
     header |= {
         "base_model": base.partition("@")[0] if is_hub_id(base) else None,
         "datasets": _on_hub(config.prompts.train if isinstance(config, RunConfig) else config.data.train),

@@ -1,4 +1,4 @@
-"""`rayflow export`: a run's preference pairs in the layout that other trainers read, one shard in memory at a time."""
+"""`rayflow export`: a run's preference pairs in the layout that other trainers read, or its model for other tools."""
 
 from __future__ import annotations
 
@@ -11,31 +11,39 @@ from typing import Any
 import pyarrow.parquet as pq
 
 from rayflow.config import RunConfig
-from rayflow.core.events import Notice, emit, inform
+from rayflow.core.events import Notice, emit, inform, warn
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions
+from rayflow.models.resolve import check_model_folder
+from rayflow.pipeline.prompt_format import FILE as PROMPT_FORMAT
 from rayflow.pipeline.stages.base import read_table
 from rayflow.pipeline.trl_export import ORIGINS, as_group, pair_schema, pair_table, trl_rows
-from rayflow.plans.stored import open_plan
-from rayflow.results.result import source_note
+from rayflow.plans.stored import open_plan, served_run
+from rayflow.results.export.files import LAST, write_export
+from rayflow.results.export.origin import trained_original
+from rayflow.results.result import objection_to, refuse_unearned, result_note, run_of_model, source_note
 from rayflow.results.tables import responses_are_given
+from rayflow.rounds.weights import stored_model
 from rayflow.sources.layouts.fields import ENDINGS, SCORES
 from rayflow.storage.artifact import Artifact, each_shard
-from rayflow.storage.files import replacing
-from rayflow.storage.paths import Place
+from rayflow.storage.files import replacing, writing
+from rayflow.storage.paths import Place, new_folder
 from rayflow.workflows.refresh.table.delta import Group
 from rayflow.workflows.refresh.table.recipe import STAGES
 
 
 def export(folder: Place, format: str, output: Place | None) -> None:
-    """Write the pairs of a run to one file.
+    """Write the pairs of a run to one file, or its model to a directory.
 
     Raises:
         ConfigError: an unknown format or file type.
         ArtifactError: the pairs are not finished.
     """
+    if format == "model":
+        export_model(folder, output)
+        return
     if format != "trl":
-        raise ConfigError(f"Unknown export format '{format}'. Known: trl.")
+        raise ConfigError(f"Unknown export format '{format}'. Known: trl, model.")
     plan = open_plan(folder)
     inform(source_note(folder))
     if "pair" not in plan.artifacts:
@@ -50,6 +58,42 @@ def export(folder: Place, format: str, output: Place | None) -> None:
             "trainer that appends EOS to every response would teach the model to stop there."
         )
         emit(Notice(text, "paragraph"))
+
+
+def export_model(folder: Place, output: Place | None) -> None:
+    """Write what a finished job has in `JOB/model` to a new directory, also for a model that has no such path."""
+    if output is None:
+        raise ConfigError("Name a new directory for the model: --output DIRECTORY.")
+    if output.exists():
+        raise ConfigError(f"{output} exists: name a new directory.")
+    model = model_to_export(folder)
+    check_model_folder(str(model))
+    output.parent.mkdir(parents=True, exist_ok=True)
+    with writing(output), new_folder(output, LAST) as pending:
+        write_export(model, pending)
+    inform(str(output), label="Model:")
+
+
+def model_to_export(folder: Place) -> Place:
+    """The trained model that a run, a job of rounds, a refresh or a model's directory in a run stands for.
+
+    Raises:
+        ArtifactError: the model is not trained yet, or is not better and its own directory was not named.
+    """
+    from rayflow.report.run_report import report
+
+    run = run_of_model(folder)
+    if run is None:
+        refuse_unearned(folder)
+    plan = open_plan(run or served_run(folder))
+    model = stored_model(plan.artifacts["train"])
+    if run is not None and trained_original(folder) is None:
+        model = folder  # it may be that of an earlier training in this run
+    if not (model / PROMPT_FORMAT).is_file():
+        report(plan)  # an earlier release, or an interrupted run, has not written it
+    inform(result_note(folder))
+    warn(objection_to(plan.config.root), "Warning:")
+    return model
 
 
 def write_trl(

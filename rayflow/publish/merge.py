@@ -19,6 +19,7 @@ from rayflow.errors import ArtifactError, ConfigError, ModelError
 from rayflow.models.device_map import bytes_over
 from rayflow.models.resolve import base_of, read_config
 from rayflow.plans.stored import open_plan, served_run
+from rayflow.results.export.files import write_export
 from rayflow.results.result import refuse_unearned, result_note, run_of_model
 from rayflow.rounds.weights import stored_model
 from rayflow.runtime.hardware import torch_dtype
@@ -80,6 +81,7 @@ def merge(folder: Place, output: Place, dtype: str | None, tolerance: float) -> 
         )
     write_model(ResponseScorer(model), None, output, adapter, expected)  # with the adapter's tokenizer
     write_card_of(plan, output, f"The scores are those of the run's adapter. In this merged model, {said}.")
+    write_export(output, output, with_weights=False)
     inform(f"{output}: {said}.")
     return lost
 

@@ -18,7 +18,14 @@ from rayflow.report.data_set import CARD
 from rayflow.storage.paths import Place, scratch
 
 _REPLACED = {
-    "model": ("model*.safetensors*", "adapter_*", "config.json", "generation_config.json", "chat_template.*"),
+    "model": (
+        "model*.safetensors*",
+        "adapter_*",
+        "config.json",
+        "generation_config.json",
+        "chat_template.*",
+        "Modelfile",
+    ),
     "dataset": ("data/train-*",),
 }
 """Files of an earlier publication that loaders would read beside the new ones."""

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import itertools
+import re
 import shlex
 from collections.abc import Iterator
+from pathlib import Path
 
 from rayflow.config import RunConfig
 from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.report.model_card import serve_command, trained_model
 from rayflow.results.advice import advice_on
+from rayflow.results.export.fixed_path import offered_path
+from rayflow.results.export.modelfile import FILE as MODELFILE
 from rayflow.results.held_out_reading import is_of_table
 from rayflow.results.result import has_earned_place, history_of_round, keeps_start, starting_model
 from rayflow.storage.paths import Place
@@ -27,10 +31,15 @@ def next_steps(plan: Plan, root: Place, is_gated: bool) -> Iterator[Line]:
     if keeps_start(root):
         yield "Model", f"{starting_model(config)}, the starting model"
     elif model := trained_model(plan):
+        model = offered_path(root, model)
         yield "Model", str(model)
         if is_earned and not is_gated:
             if command := serve_command(model, config.policy_engine):
                 yield "Serve it", command
+            if isinstance(model, Path) and (model / MODELFILE).is_file():
+                name = re.sub(r"[^a-z0-9]+", "-", root.absolute().name.lower()).strip("-")[:80] or "mine"
+                create = shlex.join(["ollama", "create", name, "-f", str(model / MODELFILE)])
+                yield "Or in Ollama", f"{create} && ollama run {name}"
             yield "Apply it", f"rayflow generate {shlex.quote(str(root))} --data new.csv --output answers.csv"
     is_single_run = root.absolute() == config.root.absolute() and history_of_round(root) is None
     if not is_earned and not is_of_table(config) and (is_single_run or keeps_start(root)):

@@ -105,6 +105,7 @@ from rayflow.report.win_rate import (
     win_rate_card,
 )
 from rayflow.results.advice import advice_on
+from rayflow.results.export.fixed_path import offered_path, update_fixed_path
 from rayflow.results.result import has_earned_place, history_of_round
 from rayflow.results.verdict import verdict_of
 from rayflow.rewards.base import penalty_in
@@ -211,6 +212,8 @@ def report(plan: Plan) -> tuple[Place, str]:
     """
     data = collect(plan)
     write_model_card(plan, f"{data.method_name}: {data.method}", lead(data), notes(data))
+    update_fixed_path(plan.config.root, plan)
+    data = replace(data, **_model_facts(plan))
     parts = (lead(data), benchmarks_text(data.benchmarks), typical_sample(data))
     return write_report(data, plan.config.root), "\n\n".join(filter(None, parts))
 
@@ -233,7 +236,7 @@ def collect(plan: Plan) -> ReportData:
     benchmarks = () if plan.skipped else benchmark_sections(plan)
     unevaluated = () if "evaluate" in plan.stages and not plan.is_untrained else ("evaluation", "samples")
     pairs, needs = answered(plan) if evaluated else [], plan.method.reward_needs
-    model, verdict = trained_model(plan), verdict_of(plan)
+    verdict = verdict_of(plan)
     is_objected = verdict is not None and (verdict.better is False or verdict.outcome == Outcome.WORSE)
     topic_column = needs.guards.topic_column if needs.guards else None
     label = baseline_label(baseline_name(config), is_start(config))
@@ -275,12 +278,21 @@ def collect(plan: Plan) -> ReportData:
         position_bias=tuple(position_biases_of(plan, done)),
         folder=str(config.root),
         is_validated=config.evaluate.validation is not None,
-        model_path=str(model or ""),
-        serve=serve_command(model, config.policy_engine) if model and has_earned_place(config.root) else "",
+        **_model_facts(plan),
         notes=tuple(found.note for found in shared)
         + tuple(given_notes(plan))
         + (_COMPARED if compared else ()),
     )
+
+
+def _model_facts(plan: Plan) -> dict[str, Any]:
+    """The fields of `ReportData` that say where the model is and how to serve it; none without a model."""
+    config, model = plan.config, trained_model(plan)
+    if model is None:
+        return {}
+    path = offered_path(config.root, model)
+    serve = serve_command(path, config.policy_engine) if has_earned_place(config.root) else ""
+    return {"model_path": str(path), "serve": serve}
 
 
 def _round_facts(run: Place) -> dict[str, Any]:

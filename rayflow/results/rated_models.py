@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from rayflow.models.resolve import is_hub_id, model_digest
+from rayflow.results.export.origin import trained_original
 from rayflow.storage.files import read_json, write_json
 from rayflow.storage.paths import Place, as_place
 
 
 def store_rating(model: str, digest: str, export: str, objection: str) -> None:
     """Replace what an export's ratings say against a model with this content; "" is nothing."""
+    if (original := _original(model)) != model and digest == model_digest(model):
+        model, digest = original, model_digest(original)
     if (path := _record_of(model)) is None:
         return
     stored = read_json(path) if path.is_file() else {}
@@ -20,12 +23,17 @@ def store_rating(model: str, digest: str, export: str, objection: str) -> None:
 
 def raters_objection(model: str) -> str:
     """Why the ratings speak against a model, and how to overrule them; "" if they do not."""
-    path = _record_of(model)
+    path = _record_of(model := _original(model))
     if path is None or not path.is_file() or not as_place(model).is_dir():
         return ""
     digest = model_digest(model)
     found = [each["objection"] for each in read_json(path).values() if each["digest"] == digest]
     return f"{found[0]} To overrule the raters, delete {path}." if found else ""
+
+
+def _original(model: str) -> str:
+    """A job's exported model shares the record of the trained one."""
+    return model if is_hub_id(model) else str(trained_original(as_place(model)) or model)
 
 
 def _record_of(model: str) -> Place | None:

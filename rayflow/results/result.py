@@ -9,6 +9,7 @@ from rayflow.core.verdict_rules import Outcome, Rule
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import resolve_model
 from rayflow.pipeline.verdict.decision import Decision
+from rayflow.results.export.origin import trained_original
 from rayflow.results.rated_models import raters_objection
 from rayflow.rounds.history import ROUND_NAME, START, History, Result, read_history, round_name
 from rayflow.storage.paths import Place
@@ -24,7 +25,7 @@ def history_of_round(run: Place) -> History | None:
 
 def run_of_model(place: Place) -> Place | None:
     """The run that has trained the model in this directory; None for any other directory."""
-    run = place.parent.parent
+    run = (trained_original(place) or place).parent.parent
     return run if place.name == "model" and (run / "run.json").is_file() else None
 
 

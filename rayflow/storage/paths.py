@@ -121,10 +121,12 @@ def new_folder(folder: Place, last: Sequence[str]) -> Iterator[Path]:
         shutil.rmtree(pending, ignore_errors=True)
 
 
-def copy(source: Place, target: Place, last: Sequence[str] = ()) -> None:
+def copy(
+    source: Place, target: Place, last: Sequence[str] = (), wanted: Callable[[str], bool] | None = None
+) -> None:
     """Copy a folder's files, and those in `last`, which say that it is whole, behind the others and in this order.
 
-    Between disks they are hard links where the file system has them.
+    Between disks they are hard links where the file system has them. `wanted` selects files by their names.
     """
     if isinstance(source, Bucket):
         entries = {entry.name: entry for entry in source.entries()}
@@ -132,6 +134,7 @@ def copy(source: Place, target: Place, last: Sequence[str] = ()) -> None:
     else:
         files = (path for path in source.rglob("*") if path.is_file())
         sizes = {path.relative_to(source).as_posix(): path.stat().st_size for path in files}
+    sizes = {name: size for name, size in sizes.items() if wanted is None or wanted(name)}
 
     def one(name: str) -> None:
         old, new = source / name, target / name
