@@ -14,7 +14,7 @@ from rayflow.engines.transformers import TransformersEngine
 from rayflow.engines.vllm import VllmEngine
 from rayflow.models.downcast import default_dtype
 from rayflow.models.loading import load_model
-from rayflow.report.model_card import serve_command
+from rayflow.publish.serve import server_command
 from rayflow.training.checkpoints import write_checksums
 
 WARNING = "trained in float32 is loaded in bfloat16"
@@ -57,11 +57,14 @@ def test_vllm_is_asked_for_float32(dtype, asked, trained, tiny_model):
 
 
 def test_an_adapter_keeps_the_update_of_its_base(trained, tmp_path):
-    (adapter := tmp_path / "adapter").mkdir()
-    settings = {"base_model_name_or_path": trained, "peft_type": "LORA", "r": 8}
-    (adapter / "adapter_config.json").write_text(json.dumps(settings))
+    from peft import LoraConfig, get_peft_model
+    from transformers import AutoModelForCausalLM
+
+    adapter, model = tmp_path / "adapter", AutoModelForCausalLM.from_pretrained(trained)
+    get_peft_model(model, LoraConfig(r=8, target_modules=["q_proj"])).save_pretrained(adapter)
     assert default_dtype(adapter) == "float32"
-    assert "--dtype float32" in serve_command(adapter, VllmEngine.Config())
+    line = " ".join(server_command(str(adapter), tmp_path))
+    assert f"--dtype float32 --enable-lora --max-lora-rank 16 --lora-modules trained={adapter}" in line
 
 
 def test_further_training_starts_from_the_exact_weights(trained, tmp_path):

@@ -46,6 +46,7 @@ def test_the_start_is_the_result_for_every_command(job, tiny_model):
     assert re.search(r"round 1: reward 0\.[23]\d \(start 0\.[89]\d\).* Fell below the start\.", said)
     assert "The result is the starting model" in said and "fell below the starting model" in said
     assert "Serve it" not in said and "Apply it" not in said and "No gain" not in said
+    assert not Path("runs/job/model").exists()
     summary = rayflow.open("runs/job").summary
     assert (summary["best_round"], summary["result_round"], summary["choice"]["verdict"]) == (0, 0, "worse")
     assert rayflow.open("runs/job").model == Path(tiny_model)

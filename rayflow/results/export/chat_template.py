@@ -46,7 +46,7 @@ _PREAMBLE = """\
     {%- set rayflow.messages = rayflow.messages + [turn] -%}
   {%- endif -%}
 {%- endfor -%}
-{%- set messages = rayflow.messages -%}
+{%- set messages = rayflow.messages %}
 """
 _PLAIN = "{{- messages[rayflow.last]['content'] -}}"
 
@@ -134,5 +134,4 @@ def _preamble(prompting: Prompting, system_in_user: bool, parts: bool) -> str:
         for name, value in prompting.chat.template_kwargs.items()
         if name.isidentifier()
     ]
-    # The empty text keeps the last `-%}` from stripping whitespace that the model's template begins with.
-    return "\n".join([EXPORTED_TEMPLATE, *lines, _PREAMBLE]) + "{{- '' }}"
+    return "\n".join([EXPORTED_TEMPLATE, *lines, _PREAMBLE])

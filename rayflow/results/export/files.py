@@ -123,8 +123,8 @@ def _write_generation_config(directory: Path, tokenizer: Any, base: str | None, 
     path = file_of(base, GENERATION) if base else directory / GENERATION
     stored = read_json(path) if path is not None and path.is_file() else {}
     tokens = {key: value for key, value in stored.items() if key.endswith("_token_id")}
-    # transformers reads `do_sample`, and vLLM reads `temperature`.
-    greedy = {"do_sample": False, "temperature": 0.0, "max_new_tokens": max_tokens}
+    # vLLM ignores `do_sample`, and transformers does not save a model again that has a temperature without it.
+    greedy = {"do_sample": True, "top_k": 1, "max_new_tokens": max_tokens}
     write_json(directory / GENERATION, tokens | greedy)
     if not has_encoder(tokenizer):
         save_stop_tokens(directory, tokenizer)
@@ -155,7 +155,8 @@ def _usage(model: str, directory: Path, settings: dict[str, Any], stop: list[str
     commands = ["rayflow serve ." if is_adapter else f"vllm serve . --host 127.0.0.1{dtype}"]
     commands += ["ollama create mine && ollama run mine"] if (directory / MODELFILE).exists() else []
     parts = [
-        f"{lead} Decoding is greedy, for up to {max_tokens} tokens. In this directory:",
+        f"{lead} Decoding is greedy, for up to {max_tokens} tokens. To sample, set both `temperature` and `top_k`.",
+        "In this directory:",
         fenced(python, "python"),
         fenced("\n".join(commands), "bash"),
     ]

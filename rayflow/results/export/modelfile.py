@@ -63,8 +63,11 @@ def _chat(tokenizer: Any, prompting: Prompting) -> str:
     _, later = rendered(("user", _EARLIER), ("assistant", _ANSWER), ("user", QUESTION)).split(_EARLIER)
     after_user, after_answer = later.split(QUESTION)[0].split(_ANSWER)
     texts = list(prompting.texts)
-    if rendered(("user", f" {QUESTION}\n")) == opening + QUESTION + closing:  # the template trims messages
-        texts[0], texts[-1] = texts[0].lstrip(), texts[-1].rstrip()
+    bare = opening + QUESTION + closing
+    if rendered(("user", f" {QUESTION}")) == bare:  # the template trims messages
+        texts[0] = texts[0].lstrip()
+    if rendered(("user", f"{QUESTION}\n")) == bare:
+        texts[-1] = texts[-1].rstrip()
     return "\n".join(
         [
             f"{{{{- if .System }}}}{_text(before_system)}{{{{ .System }}}}{_text(after_system)}",
