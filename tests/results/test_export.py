@@ -155,6 +155,15 @@ def test_further_training_does_not_inherit_the_format(finished, tmp_path):
 
 
 @pytest.mark.long
+def test_the_card_of_an_adapter_has_a_call_that_uses_the_format(tiny_model, tmp_path, monkeypatch):
+    run = rayflow.run(settings_of(tmp_path, tiny_model), {"train.adapter": {"rank": 8}}, quiet=True)
+    monkeypatch.chdir(run.folder / "model")
+    code, names = Path("README.md").read_text().partition("```python\n")[2].partition("```")[0], {}
+    exec(code, names)  # noqa: S102
+    assert "Be brief." in rendered(names["chat"].tokenizer, [user("late")]) and not Path("Modelfile").exists()
+
+
+@pytest.mark.long
 def test_the_path_follows_the_result(run):
     fixed = run.folder / "model"
     (fixed / "mine.gguf").write_text("converted")

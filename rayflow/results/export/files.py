@@ -146,9 +146,11 @@ def _usage(model: str, directory: Path, settings: dict[str, Any], stop: list[str
     )
     is_adapter = (directory / ADAPTER).exists()
     call = f", stop_strings={stop!r}, tokenizer=chat.tokenizer" if stop else ""
+    # For an adapter, a pipeline takes the tokenizer and the generation config of the base model.
+    tokenizer = ', tokenizer="."' if is_adapter else ""
     call += f", do_sample=False, max_new_tokens={max_tokens}" if is_adapter else ""
     python = (
-        'from transformers import pipeline\n\nchat = pipeline("text-generation", ".")\n'
+        f'from transformers import pipeline\n\nchat = pipeline("text-generation", "."{tokenizer})\n'
         f'print(chat([{{"role": "user", "content": "..."}}]{call})[0]["generated_text"][-1]["content"])'
     )
     dtype = " --dtype float32" if is_trained_in_float32(model) else ""

@@ -67,8 +67,8 @@ def _export(model: Place, fixed: Place) -> None:
 
 
 def _result(root: Place, plan: Plan) -> Place | None:
-    train = plan.artifacts["train"]
-    if not train.committed or plan.is_untrained or plan.left() or keeps_start(root):
+    train = plan.artifacts.get("train")
+    if train is None or not train.committed or plan.is_untrained or plan.left() or keeps_start(root):
         return None
     model = train.folder / "model"
     return model if (model / CHECKSUMS).is_file() and has_earned_place(plan.config.root) else None
