@@ -56,6 +56,7 @@ def test_vllm_is_asked_for_float32(dtype, asked, trained, tiny_model):
     assert engine._arguments(tiny_model, is_cpu=False)["dtype"] == (dtype or "bfloat16")
 
 
+@pytest.mark.long
 def test_an_adapter_keeps_the_update_of_its_base(trained, tmp_path):
     from peft import LoraConfig, get_peft_model
     from transformers import AutoModelForCausalLM
