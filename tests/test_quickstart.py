@@ -232,7 +232,7 @@ def test_the_first_command_of_the_readme_works_on_a_machine_that_holds_nothing(t
     assert actors == ["pool", "pool", "reference", "worker", "worker"]
     assert done.stderr == "", "nobody's messages but ours reach the terminal"
     summary = json.loads((tmp_path / "quickstart/summary.json").read_text(encoding="utf-8"))
-    is_offered = "\nServe it: python -m vllm.entrypoints.openai.api_server " in done.stdout
+    is_offered = "\nServe it: rayflow serve " in done.stdout
     assert is_offered == summary["choice"]["better"] == bool(summary["result_round"])
     assert summary["evaluation"]["num_prompts"] == 8
     assert "IFEval" in done.stdout and summary["benchmarks"]

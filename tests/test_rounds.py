@@ -116,7 +116,9 @@ def test_the_directory_resumes_and_computes_nothing(ended):
 
 def test_every_command_means_the_best_round(ended, tmp_path):
     root, best = ended.folder, f"{ended.folder}/round-5"
-    assert f"Model: {best}/" in command("report", root)
+    assert f"Model: {root}/model\n" in command("report", root) and not Path(best, "model").exists()
+    assert (root / "model/model.safetensors").samefile(ended.model / "model.safetensors")
+    assert f"<code>{root}/model</code>" in (root / "report.html").read_text()
     assert best in command("diagnose", root) and best in command("publish", root, "--dry-run")
     assert best in command("export", root, "--output", tmp_path / "pairs.jsonl")
     pairs = [json.loads(line) for line in (tmp_path / "pairs.jsonl").read_text().splitlines()]

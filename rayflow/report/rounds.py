@@ -34,6 +34,7 @@ from rayflow.report.page import (
 )
 from rayflow.report.samples import ShownEpisode, shown_episode
 from rayflow.report.verdict import missed_loss_sentence
+from rayflow.results.export.fixed_path import offered_path
 from rayflow.results.result import result_round
 from rayflow.rounds.history import REWARD, SECONDS, START, History, Result, read_history, round_name
 from rayflow.storage.artifact import Artifact
@@ -215,7 +216,7 @@ def _part(history: History) -> Purpose:
 
 def _model(root: Place, result: int) -> str:
     trained = stored_stages(root / round_name(result)).get("train") if result else None
-    return str(trained[-1] / "model") if trained else ""
+    return str(offered_path(root, trained[-1] / "model")) if trained else ""
 
 
 def _lead(history: History, result: int, verdict: StoredVerdict | None, is_running: bool) -> str:

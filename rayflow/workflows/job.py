@@ -38,6 +38,7 @@ from rayflow.plans.stored import open_any, open_plan
 from rayflow.report.next_steps import next_steps
 from rayflow.report.page import SUMMARY
 from rayflow.report.rounds import write_rounds_report
+from rayflow.results.export.fixed_path import update_fixed_path
 from rayflow.results.held_out_reading import is_of_table, with_policy_reading, with_training_reading
 from rayflow.results.result import result_run, source_note
 from rayflow.results.stored_config import begun_configs, keep_defaults
@@ -217,6 +218,8 @@ def _report_rounds(root: Place, is_gated: bool = False) -> tuple[Place, str]:
     has_run = (result_run(root) / "config.yaml").exists()
     plan = open_any(root) if has_run else None
     verdict = kind_of(plan.config).report(plan)[1] if plan else ""
+    if plan is not None:
+        update_fixed_path(root, plan)
     path, lead = write_rounds_report(root)
     emit(Notice(f"\n{lead}\n\n{verdict}".rstrip(), "paragraph"))
     if plan is not None:

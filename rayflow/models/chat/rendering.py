@@ -30,7 +30,7 @@ logger = logging.getLogger(__name__)
 Turn = Mapping[str, Any]
 """A `Message`, with whatever else a chat template reads, such as `tool_calls`."""
 
-_TODAY = date(2024, 7, 26)
+TODAY = date(2024, 7, 26)
 """For templates that write today's date, as Llama 3's and gpt-oss's do: a prompt has the same tokens on every day. It
 is the date that Llama's template writes where it knows none."""
 _SYSTEM_ROLES = ("system", "developer")
@@ -248,7 +248,7 @@ def _apply(
 ) -> str:
     from jinja2 import TemplateError  # here, for every configuration imports this module
 
-    today = {"strftime_now": _TODAY.strftime} if "strftime_now" in str(tokenizer.chat_template) else {}
+    today = {"strftime_now": TODAY.strftime} if "strftime_now" in str(tokenizer.chat_template) else {}
     try:
         return tokenizer.apply_chat_template(
             messages, **{**today, **settings}, add_generation_prompt=add_generation_prompt, tokenize=False

@@ -15,6 +15,9 @@ from rayflow.models.chat.special_tokens import decode
 from rayflow.runtime.main_memory import rare_garbage_collection
 
 PROBE_TEXT = "name the film\nand say why it was good"
+EXPORTED_TEMPLATE = "{#- rayflow: this preamble adds the prompt format of training. -#}"
+ORIGINAL_TEMPLATE = "original_chat_template"
+"""The first line of an exported model's chat template, and the key of tokenizer_config.json with the model's own."""
 _ENCODER_DECODER = "_rayflow_encoder_decoder"
 _PROCESSOR_FILES = ("chat_template.json", "processor_config.json")
 """Where the processors of vision-language models keep the chat template. Tokenizers do not read these files."""
@@ -34,12 +37,24 @@ def read_tokenizer(path: str, trust_remote_code: bool = False, local_files_only:
         path, trust_remote_code=trust_remote_code, local_files_only=local_files_only, mistral_format=False
     )
     tokenizer = _lossless(tokenizer, path, local_files_only)
+    _restore_template(tokenizer)
     if tokenizer.chat_template is None:
         tokenizer.chat_template = _processor_template(path, local_files_only)
     config = _file(path, "config.json", local_files_only)
     if config is not None and json.loads(config.read_bytes()).get("is_encoder_decoder"):
         vars(tokenizer)[_ENCODER_DECODER] = True
     return tokenizer
+
+
+def _restore_template(tokenizer: Any) -> None:
+    """rayflow builds its prompts itself, so an exported model's template must not add an earlier format to them."""
+    if ORIGINAL_TEMPLATE not in tokenizer.init_kwargs:
+        return
+    original, current = tokenizer.init_kwargs.pop(ORIGINAL_TEMPLATE), tokenizer.chat_template
+    default = current.get("default") if isinstance(current, dict) else current
+    if str(default).startswith(EXPORTED_TEMPLATE):
+        tokenizer.init_kwargs.pop("chat_template", None)
+        tokenizer.chat_template = original
 
 
 def has_encoder(tokenizer: Any) -> bool:
