@@ -329,6 +329,9 @@ class Run:
         and `score_rejected` (their rewards, if the run has any), `finish_reason_chosen` and `finish_reason_rejected`
         ("stop", or "length" for a truncated response), `pair_id`, and `prompt_id` as in `candidates`.
 
+        With an `environment`, `chosen` and `rejected` hold all turns of an episode, and `tools` is added. Messages and
+        tools then have Arrow's JSON type: `datasets` reads them as dictionaries, and pandas as strings.
+
         `run.pairs().to_pandas()`, `datasets.Dataset(run.pairs())` and `ray.data.from_arrow(run.pairs())` take the
         table as it is. The entire table is in memory: for more pairs than fit, see `batches`.
 
@@ -353,6 +356,10 @@ class Run:
         `sample.logprobs: always`), `reward` (if the run has any) and `accepted` (whether selection took it). The last
         two are null for a prompt that scoring or selection has failed on, has skipped, or has not reached yet. With
         other models than the policy there are `origin` and `origin_model` too.
+
+        With an `environment`, `response` holds all turns of an episode as in `pairs`, and `num_tokens` omits the tools'
+        results. `answer` is the final answer or "", `ending` says why the episode ended, and `tools` is added. The
+        `finish_reason` is "failed" after a malformed call, or a tool that hung or crashed.
 
         For an unfinished run it holds the candidates that are stored so far, and an `UnfinishedRunWarning` says so.
         `reward` and `accepted` are absent until their stage has stored a shard.

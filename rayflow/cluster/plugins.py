@@ -16,7 +16,7 @@ from typing import Any
 from rayflow.errors import ConfigError
 
 _NAMED = re.compile(r"([A-Za-z_]\w*)((?:\.\w+)*):[A-Za-z_]\w*")
-_KEYS = frozenset({"kind", "function"})
+_KEYS = frozenset({"kind", "function", "tools", "factory"})
 """Settings whose value must be importable; any other text of that form is a plug-in only if it can be found."""
 
 

@@ -4,7 +4,8 @@
 
 The file has the template, the system message, `max_tokens` and the known labels, and survives `rayflow merge` and
 `rayflow publish`. If the prompts came from a template alone, no other column reaches the model. A custom layout is
-code, so a model outside its run uses it only if `prompts.layout` is set.
+code, so a model outside its run uses it only if `prompts.layout` is set. The same holds for the tools that
+`environment` names.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ _SAMPLE = 200
 _OF_SOURCE = {"prompt_template", "target_column", "target_list", "detect_columns"}
 _OF_SAMPLE = {"max_tokens", "stop", "structured_outputs"}
 _BLOCKS = {"prompts": {*_OF_SOURCE, "chat", "columns", "layout"}, "sample": _OF_SAMPLE}
+_OF_ENVIRONMENT = {"tools", "factory", "max_turns", "max_output_chars"}
 _OF_PROMPT = ("prompt", "messages", "system", "tools")
 
 
@@ -63,13 +65,14 @@ def prompt_format(config: RunConfig, prompts: Iterable[Prompt]) -> dict[str, Any
     is_default = config.sample.max_tokens == type(config.sample)().max_tokens
     if is_default and config.source != "sampled" and not config.prompts.evaluation:
         del sample["max_tokens"]  # it has never limited a response
+    environment = config.environment
     expect = _answer_format(config, chain(first, prompts)).model_dump(mode="json")
     return {
         "prompts": _source_format(config, first, len(systems) > 1),
         "chat": chat,
         "sample": sample,
         "expect": expect,
-    }
+    } | ({"environment": environment.model_dump(mode="json", include=_OF_ENVIRONMENT)} if environment else {})
 
 
 def write_prompt_format(model: Place, settings: dict[str, Any]) -> None:
@@ -82,6 +85,8 @@ def read_prompt_format(path: Place) -> dict[str, Any]:
     blocks = {
         name: {k: v for k, v in data.get(name, {}).items() if k in keys} for name, keys in _BLOCKS.items()
     }
+    if isinstance(environment := data.get("environment"), dict):
+        blocks["environment"] = {key: value for key, value in environment.items() if key in _OF_ENVIRONMENT}
     return blocks | {name: data.get(name, {}) for name in ("chat", "expect")}
 
 

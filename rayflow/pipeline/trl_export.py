@@ -4,44 +4,54 @@ A chat prompt gives the conversational form (lists of messages), a plain one the
 and `rejected` stand `pair_id`, how each response ended (`finish_reason_chosen`, "stop" or "length") and, if there are
 rewards, `score_chosen` and `score_rejected`. Where other models than the policy answer, `origin_chosen` and
 `origin_rejected` name the sources. A prompt with tools has `tools`.
+
+The response of an episode is all of its turns, and its prompt ends with the text from the environment's `reset`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 import pyarrow as pa
 
 from rayflow.core.ids import pair_id
 from rayflow.core.rows import (
+    FAILED,
     THINKING,
     Accepted,
     Candidates,
+    Episodes,
     Origins,
     PreferencePairs,
     Prompt,
     Scores,
 )
 from rayflow.core.schema import view
+from rayflow.environments.episode import read_episode, read_start
 from rayflow.errors import ConfigError
-from rayflow.models.chat.episode import episodes_of
+from rayflow.models.chat.episode import Episode, episodes_of
+from rayflow.models.chat.multi_turn import SeveralTurns
 from rayflow.models.chat.template import AS_GIVEN, ChatOptions
 from rayflow.models.chat.tool_use import tool_use_of
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.sources.layouts.fields import ENDINGS, SCORES
-from rayflow.sources.metadata import EXPORTED
+from rayflow.sources.layouts.groups import EPISODES
+from rayflow.sources.metadata import EXPORTED, NO_METADATA
 from rayflow.storage.artifact import Artifact, each_shard
 
 STAGES = ("prompts", "sample", "score", "select", "pair")
 """What the pairs of a run are read from; `score` is not in every run."""
 ORIGINS = ("origin_chosen", "origin_rejected")
 MESSAGES = pa.list_(pa.struct([("role", pa.string()), ("content", pa.string())]))
+_EXPORTED_ENDINGS = {THINKING: "length", FAILED: "stop"}
+"""Trainers ask only whether a response is to end with EOS."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Group(Prompt, Candidates, Accepted, PreferencePairs, Origins):
+class Group(Prompt, Candidates, Accepted, PreferencePairs, Origins, Episodes):
     """View: a group, with the thoughts where they are told from the answers."""
 
     thoughts: tuple[str, ...] = ()
@@ -76,7 +86,19 @@ def trl_pair(group: Mapping[str, Any], chosen: int, rejected: int) -> dict[str, 
         pair |= {name: group["origins"][i] for name, i in zip(ORIGINS, both, strict=True)}
     if (use := tool_use_of(group.get("metadata"))) and use.tools:
         pair["tools"] = use.tools
+    if group.get("episode_start"):
+        whole = conversations(group, both)
+        pair.update(
+            prompt=whole.context, chosen=whole.answers[0], rejected=whole.answers[1], tools=whole.tools
+        )
     return pair
+
+
+def conversations(group: Mapping[str, Any], indices: Sequence[int]) -> SeveralTurns:
+    """Some of a group's sampled episodes, with the prompt and the tools as the policy read them."""
+    start = read_start(group["episode_start"])
+    answers = [read_episode(group["episodes"][index]).turns for index in indices]
+    return SeveralTurns(start.tools, start.messages(list(group["messages"])), answers)
 
 
 def trl_rows(
@@ -102,16 +124,40 @@ def trl_rows(
 
 def as_shown(group: Mapping[str, Any], chat: ChatOptions) -> dict[str, Any]:
     """A row as a trainer needs it: the chat with the system's message, and responses with the thoughts before them."""
-    thoughts = group.get("thoughts") or ("",) * len(group["responses"])
-    use = tool_use_of(group.get("metadata"))
     return {
         **group,
-        "messages": chat.turns(use.messages if use else group["messages"])
-        if group["prompt"] is None
-        else group["messages"],
-        "responses": [before + text for before, text in zip(thoughts, group["responses"], strict=True)],
-        "finish_reasons": ["length" if each == THINKING else each for each in group["finish_reasons"]],
+        "messages": shown_messages(group, chat) if group["prompt"] is None else group["messages"],
+        "responses": _after_thoughts(group, group["responses"]),
+        "finish_reasons": [_EXPORTED_ENDINGS.get(each, each) for each in group["finish_reasons"]],
     }
+
+
+def shown_messages(row: Mapping[str, Any], chat: ChatOptions) -> Sequence[Any]:
+    """A chat prompt with the system's message, and with the structure of any earlier tool calls."""
+    use = tool_use_of(row.get("metadata"))
+    return chat.turns(use.messages if use else row["messages"])
+
+
+def _after_thoughts(group: Mapping[str, Any], texts: Sequence[str]) -> list[str]:
+    thoughts = group.get("thoughts") or ("",) * len(texts)
+    return [before + text for before, text in zip(thoughts, texts, strict=True)]
+
+
+def json_lists(values: Sequence[Sequence[Any]]) -> pa.Array:
+    """Lists of messages or tools, whose keys vary. `datasets` reads Arrow's JSON type as dictionaries."""
+    texts = [[json.dumps(each, ensure_ascii=False) for each in value] for value in values]
+    return pa.array(texts, pa.list_(pa.string())).cast(pa.list_(pa.json_()))
+
+
+def episode_pair_table(rows: list[dict[str, Any]], schema: pa.Schema) -> pa.Table:
+    """Pairs of episodes, with the columns of a `pair_schema` and `tools`."""
+    columns = {
+        name: json_lists([row[name] for row in rows]) for name in ("prompt", "chosen", "rejected", "tools")
+    }
+    others = (field for field in schema if field.name not in columns)
+    return pa.table(
+        columns | {each.name: pa.array([row[each.name] for row in rows], each.type) for each in others}
+    )
 
 
 def pair_schema(chat: bool, scored: bool, origins: bool = False) -> pa.Schema:
@@ -148,9 +194,11 @@ def as_group(row: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """A row of the layout `groups`, or none: the accepted responses, and the pairs as indices among them.
 
     Responses without a text, and pairs of which both say the same, teach nothing and are left out. The prompt's
-    metadata goes along, since a reward may score the responses again.
+    metadata goes along, since a reward may score the responses again. The text of an episode has all of its turns.
     """
     texts = row["responses"]
+    if episodes := row.get("episodes"):
+        texts = _after_thoughts(row, [Episode(read_episode(each).turns).text for each in episodes])
     named = {*row["accepted"], *(index for pair in row["pairs"] for index in pair)}
     kept = sorted(index for index in named if texts[index].strip())
     if not kept:
@@ -161,13 +209,25 @@ def as_group(row: dict[str, Any]) -> Iterator[dict[str, Any]]:
         for pair in row["pairs"]
         if len({texts[i].strip() for i in pair}) == 2 and place.keys() >= set(pair)
     ]
-    yield {
+    group = {
         "prompt": row["messages"] if row["prompt"] is None else row["prompt"],
         "target": row["target"],
         "responses": [texts[index] for index in kept],
-        "finish_reasons": [row["finish_reasons"][index] for index in kept],
+        "finish_reasons": [
+            _EXPORTED_ENDINGS.get(each := row["finish_reasons"][index], each) for index in kept
+        ],
         "pairs": [[place[index] for index in pair] for pair in pairs],
         "scores": [row["rewards"][index] for index in kept],
         "prompt_id": row["prompt_id"],
         **({EXPORTED: row["metadata"]} if row.get("metadata") else {}),
     }
+    if episodes:
+        whole = replace(
+            conversations(row, kept),
+            prompt_ids=row.get("prompt_token_ids"),
+            sampled_ids=[row["token_ids"][index] for index in kept] if row.get("token_ids") else None,
+            truncated=[each == "length" for each in group["finish_reasons"]],
+        )
+        # Without `EXPORTED`, a reader would take this row's own columns for the environment's.
+        group |= {EPISODES: whole.to_json(), EXPORTED: row["metadata"] or NO_METADATA}
+    yield group

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +23,12 @@ _SIZES = ("n<1K", "1K<n<10K", "10K<n<100K", "100K<n<1M", "1M<n<10M", "10M<n<100M
 def write_data_set(
     rows: Iterator[dict[str, Any]], schema: pa.Schema, folder: Path, words: str, as_json: bool = False
 ) -> int:
-    """Write the rows, and a card with these words; returns how many rows. Tools need `as_json`."""
+    """Write the rows, and a card with these words; returns how many rows.
+
+    Tools need `as_json`, which holds by itself if the first row has any.
+    """
+    first = list(islice(rows, 1))
+    rows, as_json = chain(first, rows), as_json or any("tools" in row for row in first)
     total, in_memory = (
         _write_json(rows, folder / "data") if as_json else _write(rows, schema, folder / "data")
     )

@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Literal
+from typing import Any, Literal
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from rayflow.config import RunConfig
+from rayflow.core.rows import num_sampled
+from rayflow.environments.episode import read_episode, read_start
 from rayflow.errors import ConfigError
+from rayflow.models.chat.template import ChatOptions
 from rayflow.pipeline.plan import Plan
-from rayflow.pipeline.trl_export import pair_schema, pair_table, trl_rows
+from rayflow.pipeline.trl_export import (
+    episode_pair_table,
+    json_lists,
+    pair_schema,
+    pair_table,
+    shown_messages,
+    trl_rows,
+)
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.paths import Place
 
@@ -29,6 +39,15 @@ _SOURCES = {
     "accepted": ("select", "accepted"),
 }
 """Columns of a candidate: the stage and the column that each is read from."""
+_OF_EPISODES = {
+    "prompt": "episode_start",
+    "tools": "episode_start",
+    "response": "episodes",
+    "answer": "responses",
+    "ending": "episodes",
+    "num_tokens": "token_ids",
+}
+"""Those that episodes add or replace, with the column of the sample stage that each is read from."""
 
 
 def read_tables(
@@ -51,13 +70,14 @@ def read_tables(
     has_origins = _has_origins(plan.artifacts["sample"])
     if name == "pairs":
         schema = pair_schema(_are_chats(plan.artifacts["prompts"]), "score" in plan.stages, has_origins)
-        names = ["prompt_id", *schema.names]
+        names = ["prompt_id", *schema.names, *(["tools"] if _has_episodes(plan) else [])]
         return _pairs(plan, schema, _checked(columns, names))
     left_out = {stage for stage in ("score", "select") if not _is_there(plan, stage)}
     assert isinstance(plan.config, RunConfig)
     missing = [] if plan.config.chat.thoughts else ["thoughts"]
     missing += [] if has_origins else ["origin", "origin_model"]
     names = [name for name, (stage, _) in _SOURCES.items() if stage not in left_out and name not in missing]
+    names += ["answer", "ending", "tools"] if _has_episodes(plan) else []
     return _candidates(plan, _checked(columns, ["prompt_id", "prompt", *names]))
 
 
@@ -72,6 +92,11 @@ def responses_are_given(plan: Plan, what: str, folder: Place) -> ConfigError:
 
 def _is_there(plan: Plan, stage: str) -> bool:
     return stage in plan.stages and plan.artifacts[stage].committed
+
+
+def _has_episodes(plan: Plan) -> bool:
+    config = plan.config
+    return isinstance(config, RunConfig) and config.source == "sampled" and config.environment is not None
 
 
 def _checked(columns: Sequence[str] | None, known: list[str]) -> list[str]:
@@ -103,22 +128,29 @@ def _has_origins(samples: Artifact) -> bool:
 def _pairs(plan: Plan, schema: pa.Schema, columns: list[str]) -> Iterator[pa.Table]:
     assert isinstance(plan.config, RunConfig)
     for rows in trl_rows(plan.artifacts, plan.config.chat, keeps_ties=True):
-        table = pair_table(rows, schema)
+        table = (episode_pair_table if _has_episodes(plan) else pair_table)(rows, schema)
         ids = [row["pair_id"].partition("/")[0] for row in rows]
         yield table.append_column("prompt_id", pa.array(ids, pa.string())).select(columns)
 
 
 def _candidates(plan: Plan, columns: list[str]) -> Iterator[pa.Table]:
+    assert isinstance(plan.config, RunConfig)
     prompts = plan.artifacts["prompts"]
+    of_episodes = [name for name in columns if name in _OF_EPISODES and _has_episodes(plan)]
     form = "messages" if "prompt" in columns and _are_chats(prompts) else "prompt"
     wanted = {"prompt_id", "responses"} | {_SOURCES[name][1] for name in columns if name in _SOURCES}
+    wanted |= {_OF_EPISODES[name] for name in of_episodes}
     stages = {"sample", *(_SOURCES[name][0] for name in columns if name in _SOURCES)}
     for index in range(plan.artifacts["sample"].num_shards):
         shard = _Shard({name: plan.artifacts[name].shards.read(index, wanted) for name in stages})
         found = {name: shard.column(name) for name in columns if name in _SOURCES}
+        found |= {name: shard.episode_column(name) for name in of_episodes if name != "prompt"}
         if "prompt_id" in columns:
             found["prompt_id"] = shard.ids.take(shard.rows)
-        if "prompt" in columns:
+        if "prompt" in of_episodes:
+            stored = prompts.shards.read(index, {"prompt_id", "messages", "metadata"})
+            found["prompt"] = shard.episode_prompt(stored, plan.config.chat)
+        elif "prompt" in columns:
             found["prompt"] = shard.prompt(
                 prompts.shards.read(index, {"prompt_id", "prompt", "messages"}), form
             )
@@ -174,6 +206,29 @@ class _Shard:
                 "Chat and plain prompts do not fit one column: name the columns that you need without 'prompt'."
             )
         return _array(prompts, form).take(pa.array(rows[self.rows]))
+
+    def episode_column(self, name: str) -> pa.Array:
+        """One value for each candidate, of a column of `_OF_EPISODES` other than the prompt."""
+        stored = _array(self._stages["sample"], _OF_EPISODES[name])
+        if name == "tools":
+            return json_lists([read_start(each).tools for each in stored.to_pylist()]).take(self.rows)
+        if name == "answer":
+            return stored.values
+        if name == "num_tokens":
+            return pa.array([num_sampled(each.values.to_numpy()) for each in stored.values], pa.int32())
+        episodes = [read_episode(each) for each in stored.values.to_pylist()]
+        if name == "ending":
+            return pa.array([each.ending for each in episodes], pa.string())
+        return json_lists([each.turns for each in episodes])
+
+    def episode_prompt(self, prompts: pa.Table, chat: ChatOptions) -> pa.Array:
+        """The prompt of each candidate, as the policy read it."""
+        starts = map(read_start, _array(self._stages["sample"], "episode_start").to_pylist())
+        rows: list[dict[str, Any]] = prompts.take(self._rows_in(prompts)).to_pylist()
+        shown = [
+            start.messages([*shown_messages(row, chat)]) for start, row in zip(starts, rows, strict=True)
+        ]
+        return json_lists(shown).take(self.rows)
 
     def _rows_in(self, table: pa.Table) -> np.ndarray:
         """The number of each prompt's row in another table, -1 where it has none."""

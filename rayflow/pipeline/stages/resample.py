@@ -19,6 +19,7 @@ from rayflow.core.rows import (
     ComponentScores,
     Criteria,
     Endings,
+    Episodes,
     Failure,
     Lengths,
     Prompt,
@@ -41,7 +42,7 @@ from rayflow.pipeline.stages.select import SelectStage
 from rayflow.runtime.hardware import gpu_to_itself
 from rayflow.storage.artifact import Artifact
 
-_Pairable = view(Scores, Task, Texts, Lengths, Endings)
+_Pairable = view(Scores, Task, Texts, Lengths, Endings, Episodes)
 _Selected = view(AcceptedOnly, Scores, Texts, Lengths)
 
 

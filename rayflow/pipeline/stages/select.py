@@ -18,6 +18,7 @@ from rayflow.core.outcomes import reaches
 from rayflow.core.rows import (
     Accepted,
     Endings,
+    Episodes,
     Failure,
     Orders,
     Responses,
@@ -104,7 +105,7 @@ class SelectStage(ShardStage):
         """The rewards; finish reasons where some responses may have no answer; texts where equal ones matter."""
         task = Task if self.by_task and self.scored else None
         if self._needs.needs_keys:
-            return view(Scores, Endings, Texts, task)
+            return view(Scores, Endings, Texts, Episodes, task)
         return view(Scores, Endings if self.thoughts else None, task) if self.scored else Drawn
 
     def identity(self) -> dict[str, Any]:
@@ -193,7 +194,7 @@ class SelectStage(ShardStage):
         columns = [np.stack([row.rewards for row in rows]), np.array(seeds, np.uint64)]
         if self._needs.needs_keys:
             # A further draw that could not be scored has texts, and no rewards.
-            scored = (row.responses[: len(row.rewards)] for row in rows)
+            scored = (_compared(row)[: len(row.rewards)] for row in rows)
             columns.append(np.array([text_keys(texts) for texts in scored], np.int64))
         return columns
 
@@ -267,11 +268,18 @@ class SelectStage(ShardStage):
         return len(outcome.accepted) < self._wanted
 
 
+def _compared(row: Any) -> Sequence[str]:
+    """What tells responses apart. Episodes with the same final answer may differ in their calls."""
+    return row.episodes if isinstance(row, Episodes) and row.episodes else row.responses
+
+
 def _subset(row: Any, candidates: np.ndarray) -> Any:
     """The row with only these candidates."""
     columns: dict[str, Any] = {"rewards": row.rewards[candidates]}
     if isinstance(row, Texts):
         columns["responses"] = tuple(row.responses[i] for i in candidates)
+    if isinstance(row, Episodes) and row.episodes:
+        columns["episodes"] = tuple(row.episodes[i] for i in candidates)
     if isinstance(row, Endings) and row.finish_reasons:
         columns["finish_reasons"] = tuple(row.finish_reasons[i] for i in candidates)
     return replace(row, **columns)

@@ -11,6 +11,8 @@ That is a reward (also inside `ensemble` or `by_task`), loss, selection, pairing
 It omits other definitions in the same files, `if __name__ == "__main__":`, comments, docstrings, formatting and file
 locations. It also omits rayflow, the standard library, installed packages, and a script's variables that the code
 itself changes, such as a cache.
+
+The policy reads a tool's docstring, so "module:name.__doc__" has a digest of its own for the settings of `environment`.
 """
 
 from __future__ import annotations
@@ -26,11 +28,18 @@ from typing import Any
 
 from rayflow.errors import ConfigError
 from rayflow.pipeline.user_code.object_digest import describe, instructions, nested_code
-from rayflow.pipeline.user_code.source_digest import UsedModule, digest_of, used_modules, user_file
+from rayflow.pipeline.user_code.source_digest import (
+    UsedModule,
+    digest_of,
+    tool_docstrings,
+    used_modules,
+    user_file,
+)
 from rayflow.pipeline.user_code.syntax import Chain
 from rayflow.storage.artifact import CodeDigests
 
-_TARGET = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
+_TARGET = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*(\.__doc__)?")
+_DOCSTRINGS = ".__doc__"
 
 _imported: dict[str, tuple[ModuleSpec | None, bytes]] = {}
 """The source of each imported module when it was first looked at. `importlib.reload` makes a new spec."""
@@ -41,7 +50,8 @@ def targets_in(settings: Any) -> list[str]:
     if isinstance(settings, str):
         return [settings] if _TARGET.fullmatch(settings) else []
     if isinstance(settings, Mapping):
-        settings = list(settings.values())
+        tools = targets_in(settings.get("environment"))
+        settings = [*settings.values(), *(each + _DOCSTRINGS for each in tools)]
     inner = settings if isinstance(settings, list | tuple) else ()
     return list(dict.fromkeys(target for each in inner for target in targets_in(each)))
 
@@ -74,8 +84,11 @@ def read_user_code(target: str, check_imported: bool = True) -> UserCode:
     Raises:
         ConfigError: with `check_imported`, this process has imported an earlier version of that code.
     """
-    module_name, _, name = target.partition(":")
+    module_name, _, name = target.removesuffix(_DOCSTRINGS).partition(":")
     roots: list[tuple[str, Chain]] = [(module_name, (name,))]
+    if target.endswith(_DOCSTRINGS):
+        texts = {each.name: tool_docstrings(each, name) for each in used_modules(roots).values()}
+        return UserCode({module: digest_of(found) for module, found in texts.items() if found}, [], {})
     lines: dict[str, list[str]] = {}
     module = sys.modules.get(module_name)
     if module is not None and name in vars(module) and _has_no_source(module, name):

@@ -6,6 +6,7 @@ effects on import always counts. So an edit of a loss leaves the scores of a rew
 
 from __future__ import annotations
 
+import ast
 import hashlib
 import site
 import sys
@@ -49,6 +50,20 @@ class UsedModule:
 def digest_of(lines: Iterable[str]) -> str:
     """16 hexadecimal digits."""
     return hashlib.sha256("\n".join(lines).encode(errors="backslashreplace")).hexdigest()[:16]
+
+
+def tool_docstrings(module: UsedModule, name: str) -> list[str]:
+    """Those of the function `name`, and of the used classes' methods that can be an environment's tools."""
+    try:
+        used = [node for node in ast.parse(module.source).body if getattr(node, "name", "") in module.names]
+    except (SyntaxError, ValueError, RecursionError):
+        return []
+    functions = (ast.FunctionDef, ast.AsyncFunctionDef)
+    tools = [node for node in used if isinstance(node, functions) and node.name == name]
+    for node in (each for parent in used if isinstance(parent, ast.ClassDef) for each in parent.body):
+        if isinstance(node, functions) and node.name[0] != "_" and node.name not in ("reset", "get_reward"):
+            tools.append(node)
+    return [ast.get_docstring(each) or "" for each in tools]
 
 
 def used_modules(

@@ -7,13 +7,17 @@ training reads the prompt once.
 from __future__ import annotations
 
 import math
+from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from typing import Any
 
 import numpy as np
+from pydantic import TypeAdapter, ValidationError
 
 from rayflow.core.options import KindOptions
 from rayflow.core.rows import Example
+from rayflow.models.chat.multi_turn import SeveralTurns
 from rayflow.sources.base import EMPTY_RESPONSE, WRONG_TYPE, RowError
 from rayflow.sources.layouts.fields import (
     answer,
@@ -25,6 +29,9 @@ from rayflow.sources.layouts.fields import (
     score,
     target_of,
 )
+
+EPISODES = "rayflow_episode_tokens"
+"""The column in which an export keeps sampled episodes, as JSON of `SeveralTurns`. It trains in place of the texts."""
 
 
 class Groups:
@@ -62,7 +69,28 @@ class Groups:
             scores = [score(value, f"scores[{i}]") for i, value in enumerate(row["scores"])]
         ended = finish_reasons_of(row, len(texts))
         made = group(context(given, key), texts, scores, target=target_of(row), finish_reasons=ended)
-        return replace(made, pairs=_pairs(first_of(row, "pairs")[1], len(texts)))
+        turns = _episodes(row[EPISODES], len(texts)) if has(row, EPISODES) else ""
+        return replace(made, pairs=_pairs(first_of(row, "pairs")[1], len(texts)), several_turns=turns)
+
+
+@cache
+def _turns_adapter() -> TypeAdapter[SeveralTurns]:
+    return TypeAdapter(SeveralTurns)
+
+
+def _episodes(value: Any, num_responses: int) -> str:
+    """The checked JSON."""
+    with suppress(ValidationError):
+        found = _turns_adapter().validate_json(value)
+        conversations = (found.context, *found.answers)
+        lists = (found.answers, found.sampled_ids, found.truncated)
+        if (
+            all(len(each) == num_responses for each in lists if each is not None)
+            and all((*conversations, *(found.sampled_ids or ())))
+            and all({"role", "content"} <= turn.keys() for turns in conversations for turn in turns)
+        ):
+            return found.to_json()
+    raise RowError(WRONG_TYPE, f"'{EPISODES}' must hold {num_responses} episodes, as rayflow exports them")
 
 
 def _pairs(value: Any, num_responses: int) -> tuple[np.ndarray, ...]:

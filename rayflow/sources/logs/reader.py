@@ -40,6 +40,7 @@ from rayflow.sources.columns.resolution import Resolution, Resolutions
 from rayflow.sources.columns.winners import is_good
 from rayflow.sources.given import FAILED_CALL, with_ratings
 from rayflow.sources.layouts.fields import example, refuse_tools_and_images
+from rayflow.sources.layouts.groups import EPISODES
 from rayflow.sources.layouts.next_turn import next_turns, read_with_calls, turns_of
 from rayflow.sources.layouts.prompts import parse_prompt
 from rayflow.sources.logs.ratings import REWARD_COLUMNS, Scale, reward_column
@@ -92,6 +93,10 @@ class LogReader(RowReader):
 
     def _cuts(self, row: NamedRow, from_table: bool = False) -> Iterator[Prompt]:
         self._check_split(row.values)
+        if row.raw.get(EPISODES):
+            raise RowError(
+                WRONG_TYPE, "is an exported group of episodes, which is trained with source: direct"
+            )
         if GYM_REQUEST not in row.values:  # beside its request, `image` is that of a container
             refuse_tools_and_images(row.values, "the row", IMAGES)
         if self._reward_path is None:

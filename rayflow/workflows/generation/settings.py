@@ -66,12 +66,14 @@ def generation_config(
     overrides = [*(as_override(key, value) for key, value in paths.items() if value), *overrides]
     if source.endswith((".yaml", ".yml")) or job_of(place) is not RUN:
         config = config_of(place, overrides, GenerateConfig)
+        _advise_environment(config)
     else:
         if not (data and output):
             raise ConfigError("Name the table and the file to write: --data new.csv --output answers.csv.")
         settings = {"name": _UNNAMED} | _inherited(source, place)
         if "runs_dir" not in settings:
             _refuse_code(settings, overrides)
+            _refuse_tools(settings, overrides)
         _prefer_transformers(settings)
         if any(each.startswith("prompts.prompt_template=") for each in overrides):
             settings.get("prompts", {}).get("columns", {}).pop("prompt", None)
@@ -144,6 +146,36 @@ def _refuse_code(settings: dict[str, Any], overrides: list[str]) -> None:
         raise ConfigError(
             f"This model's prompts were built by a custom layout. If you trust its code, add --set {option}"
         )
+
+
+def _refuse_tools(settings: dict[str, Any], overrides: list[str]) -> None:
+    """The same for its tools. The limits of its training stay, unless the user sets them too."""
+    if (environment := settings.pop("environment", None)) is None:
+        return
+    if not any(each.startswith("environment") for each in overrides):
+        raise ConfigError(
+            f"This model was trained with tools. If you trust their code, add {_environment_option(environment)}. To "
+            "generate without tools, add --set environment=null"
+        )
+    settings["environment"] = {
+        key: value for key, value in environment.items() if key not in ("tools", "factory")
+    }
+
+
+def _advise_environment(config: GenerateConfig) -> None:
+    """A generation's own file inherits nothing from its model."""
+    if "environment" not in config.model_fields_set and (
+        found := _stored_format(config.model).get("environment")
+    ):
+        warn(
+            "The model was trained with tools, and this generation has none. If you trust their code, add "
+            f"{_environment_option(found)}",
+            label="Warning:",
+        )
+
+
+def _environment_option(environment: dict[str, Any]) -> str:
+    return f"--set {shlex.quote(f'environment={json.dumps(environment)}')}"
 
 
 def _of_run(run: RunConfig, model: str, place: Place, trained: dict[str, Any]) -> dict[str, Any]:

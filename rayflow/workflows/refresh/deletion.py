@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -30,6 +31,8 @@ from rayflow.workflows.refresh.table.held_out import day_file, stored_days, writ
 from rayflow.workflows.refresh.todo import read_back
 
 _PROMPT_COLUMNS = schema_of(Prompt).names
+_OF_EPISODE = ("turns", "errors", "state", "observation")
+"""What may hold a customer's data, such as a tool's result."""
 _OF_RUN = ("config.yaml", "run.json", "summary.json", "verdict.json", "removed.json", "rounds.json", ERASED)
 _OF_TRAIN_STAGE = ("model", "stage.json", "manifest.json", "metrics.jsonl")
 _OF_ATTEMPT = (
@@ -97,8 +100,10 @@ def find_rows(folder: RefreshFolder, wanted: RowFilter) -> Matches:
             values.update(_values(row))
         return is_wanted
 
-    for _, row in table.stored_rows([*_PROMPT_COLUMNS, "responses", "thoughts"]):
-        take(_prompt(row), [*row["responses"], *(row["thoughts"] or ())])
+    for _, row in table.stored_rows([*_PROMPT_COLUMNS, "responses", "thoughts", "episodes", "episode_start"]):
+        episodes = [json.loads(each) for each in (*(row["episodes"] or ()), row["episode_start"]) if each]
+        said = _texts([[each.get(name) for name in _OF_EPISODE] for each in episodes])
+        take(_prompt(row), [*row["responses"], *(row["thoughts"] or ()), *said])
     versions, trained = [table.head], list[int]()
     for path, day in _prompt_files(folder):
         if sum(map(take, read_back(path))):

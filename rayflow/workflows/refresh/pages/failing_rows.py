@@ -8,13 +8,15 @@ from dataclasses import dataclass
 from statistics import fmean
 from typing import Any
 
+from rayflow.environments.episode import read_episode
+from rayflow.models.chat.episode import Episode
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.gate import Findings, Verdict
 
 NUM_ROWS = 5
 _MAX_CHARACTERS = 4000
 _COLUMNS = (
-    *("prompt_id", "prompt", "messages", "responses", "rewards", "num_tokens"),
+    *("prompt_id", "prompt", "messages", "responses", "episodes", "rewards", "num_tokens"),
     *("acceptance_rate", "pairs", "attempt", "date"),
 )
 
@@ -92,7 +94,10 @@ def _order(verdict: Verdict, found: Findings) -> tuple[str, Callable[[Row], floa
             return "the longest responses", lambda row: -fmean(row["num_tokens"])
         return "the shortest responses", lambda row: fmean(row["num_tokens"])
     levels: dict[str, tuple[str, Callable[[Row], float]]] = {
-        "min_distinct": ("the fewest distinct responses", lambda row: len(set(row["responses"]))),
+        "min_distinct": (
+            "the fewest distinct responses",
+            lambda row: len(set(row["episodes"] or row["responses"])),
+        ),
         "min_paired": ("the fewest pairs", lambda row: len(row["pairs"])),
         "min_acceptance_rate": ("the lowest acceptance rates", lambda row: row["acceptance_rate"]),
         "max_acceptance_rate": ("the highest acceptance rates", lambda row: -row["acceptance_rate"]),
@@ -113,12 +118,13 @@ def _values(table: PreferenceTable, version: int, column: str) -> set[str]:
 def _example(row: Row) -> ExampleRow:
     order = sorted(range(len(row["rewards"])), key=row["rewards"].__getitem__)
     turns = "\n".join(f"{turn['role']}: {turn['content']}" for turn in row["messages"] or ())
+    texts = [Episode(read_episode(each).turns).text for each in row["episodes"] or ()] or row["responses"]
     return ExampleRow(
         prompt_id=row["prompt_id"],
         prompt=_truncated(turns if row["prompt"] is None else row["prompt"]),
-        best=_truncated(row["responses"][order[-1]]),
+        best=_truncated(texts[order[-1]]),
         best_reward=row["rewards"][order[-1]],
-        worst=_truncated(row["responses"][order[0]]),
+        worst=_truncated(texts[order[0]]),
         worst_reward=row["rewards"][order[0]],
     )
 

@@ -30,6 +30,7 @@ from pyarrow.fs import LocalFileSystem, SubTreeFileSystem
 from rayflow.core.rows import (
     Accepted,
     Encoded,
+    Episodes,
     Example,
     Float32s,
     Int32s,
@@ -38,8 +39,10 @@ from rayflow.core.rows import (
     Prompt,
     Scores,
     Thoughts,
+    Tokens,
+    num_sampled,
 )
-from rayflow.core.schema import schema_of, view
+from rayflow.core.schema import from_table, schema_of, view
 from rayflow.errors import ArtifactError, BucketError, BusyError, MissingPackageError, RayflowError
 from rayflow.pipeline.stages.base import read_rows, read_table
 from rayflow.storage.artifact import Artifact, each_shard
@@ -397,7 +400,7 @@ def _deltalake() -> Any:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Group(Prompt, Scores, Accepted, PreferencePairs):
+class Group(Prompt, Scores, Accepted, PreferencePairs, Episodes):
     """What the table keeps of a prompt's group: everything but the token ids, which the texts give again.
 
     `thoughts` are as in `rows.Thoughts`; none where they are not told from the responses.
@@ -412,12 +415,22 @@ class Group(Prompt, Scores, Accepted, PreferencePairs):
 
 @dataclass(frozen=True, kw_only=True)
 class TableRow(Group):
-    """View: a group as the table holds it; `num_tokens` [n] int32, EOS included, thoughts not."""
+    """View: a group as the table holds it.
+
+    Attributes:
+        num_tokens: [n] int32, EOS included, thoughts and the tools' results not.
+        prompt_token_ids, token_ids: only of episodes, whose turns do not give the sampled tokens again.
+    """
 
     num_tokens: Int32s
+    prompt_token_ids: Int32s
+    token_ids: tuple[Int32s, ...]
 
 
 SCHEMA = pa.schema([*schema_of(TableRow), *(pa.field(name, pa.string()) for name in PROVENANCE)])
+TOKEN_COLUMNS = ("prompt_token_ids", "token_ids")
+EPISODE_COLUMNS = ("episodes", "episode_start", *TOKEN_COLUMNS)
+"""Null in the rows of a refresh without an environment."""
 
 
 def new_rows(
@@ -437,9 +450,14 @@ def new_rows(
             field.name: table.column(field.name)
             if field.name in table.column_names
             else pa.nulls(table.num_rows, field.type)
-            for field in schema_of(Group)
+            for field in schema_of(TableRow)
         }
         columns["num_tokens"] = lengths(table.column("token_ids"))
+        if columns["episodes"].null_count:
+            columns |= {name: pa.nulls(table.num_rows, SCHEMA.field(name).type) for name in TOKEN_COLUMNS}
+        else:
+            counts = [[*map(num_sampled, row.token_ids)] for row in from_table(table, Lengths)]
+            columns["num_tokens"] = pa.array(counts, pa.list_(pa.int32()))
         if "thought_tokens" in table.column_names:
             columns["num_tokens"] = less(columns["num_tokens"], table.column("thought_tokens"))
         ids = table.column("prompt_id").to_pylist()
@@ -452,7 +470,7 @@ def new_rows(
 def _groups(artifacts: dict[str, Artifact]) -> Iterator[pa.Table]:
     if "encode" not in artifacts:
         sources = [artifacts[name] for name in STAGES]
-        yield from (read_table(sources, index, view(Group, Lengths)) for index in each_shard(sources))
+        yield from (read_table(sources, index, view(Group, Lengths, Tokens)) for index in each_shard(sources))
         return
     prompts, encoded = artifacts["prompts"], artifacts["encode"]
     kind: type = view(Group, Lengths)

@@ -4,6 +4,9 @@
 pair with `prompt`, `chosen`, `rejected`, their scores and how they ended. `groups`: the same folder with one row per
 prompt, its target, responses, pairs and scores together. rayflow's own layouts of these names read both back.
 A table without pairs gives `trl` one row for each accepted response, with `prompt` and `completion`.
+
+Tools make `trl` a file of JSON lines, in which an episode has all of its turns. `groups` keeps an episode's turns and
+sampled tokens in a column of their own.
 """
 
 from __future__ import annotations
@@ -21,10 +24,11 @@ from rayflow.models.chat.tool_use import tool_use_of
 from rayflow.pipeline.trl_export import MESSAGES, as_group, as_shown, trl_pair
 from rayflow.report.data_set import CARD, write_data_set
 from rayflow.sources.layouts.fields import ENDINGS, SCORES
+from rayflow.sources.layouts.groups import EPISODES
 from rayflow.sources.metadata import EXPORTED
 from rayflow.storage.paths import Place, new_folder
 from rayflow.workflows.refresh.folder import VersionRecord
-from rayflow.workflows.refresh.table.delta import PreferenceTable
+from rayflow.workflows.refresh.table.delta import EPISODE_COLUMNS, PreferenceTable
 
 FORMATS = ("trl", "groups")
 _READ = (
@@ -42,6 +46,7 @@ _READ = (
     "margins",
     "date",
     "policy",
+    *EPISODE_COLUMNS,
 )
 
 
@@ -75,9 +80,14 @@ def export(
         what = "pairs" if convert is _pairs else "responses"
         raise DataError(f"Version {record.version} has no {what} to export.")
     schema = _schema(first, format)
-    if format == "groups" and any(_metadata(table, record.version)):
+    has_episodes = any(_values(table, record.version, "episode_start"))
+    if format == "groups" and (has_episodes or any(_values(table, record.version, "metadata"))):
         schema = schema.append(pa.field(EXPORTED, pa.string()))
-    has_tools = format == "trl" and any(map(tool_use_of, _metadata(table, record.version)))
+    if format == "groups" and has_episodes:
+        schema = schema.append(pa.field(EPISODES, pa.string()))
+    has_tools = format == "trl" and (
+        has_episodes or any(map(tool_use_of, _values(table, record.version, "metadata")))
+    )
     with new_folder(folder, last=(CARD,)) as pending:
         return write_data_set(chain([first], made), schema, pending, _words(record), has_tools)
 
@@ -104,8 +114,8 @@ def _without_ties(row: dict[str, Any]) -> dict[str, Any]:
     return row | {name: [row[name][place] for place in kept] for name in ("pairs", "margins")}
 
 
-def _metadata(table: PreferenceTable, version: int) -> Iterator[str | None]:
-    return (each for batch in table.batches(version, ["metadata"]) for each in batch["metadata"].to_pylist())
+def _values(table: PreferenceTable, version: int, column: str) -> Iterator[str | None]:
+    return (each for batch in table.batches(version, [column]) for each in batch[column].to_pylist())
 
 
 def _pairs(row: dict[str, Any]) -> Iterator[dict[str, Any]]:

@@ -152,8 +152,10 @@ def content_of(prompt: Prompt) -> str:
 
 
 def needs_of_reward(config: RefreshConfig) -> RewardNeeds:
-    """What the refresh's reward declares."""
-    return reward_needs(None if config.reward is None else build("reward", config.reward))
+    """What the refresh's reward declares. An environment's `reset` may read any column, and so may change a reward."""
+    needs = reward_needs(None if config.reward is None else build("reward", config.reward))
+    has_reset = config.source == "sampled" and config.environment and config.environment.factory
+    return replace(needs, columns=None) if has_reset else needs
 
 
 def columns_digest(metadata: str, names: Sequence[str] | None) -> str:
