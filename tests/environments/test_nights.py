@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import rayflow
+from rayflow.config.refresh import RefreshConfig
 from rayflow.core.rows import Encoded, Episodes
 from rayflow.environments.episode import read_episode
-from rayflow.errors import ArtifactError
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.plans.stored import open_plan
 from rayflow.workflows.generation.settings import generation_config
@@ -17,6 +17,7 @@ from rayflow.workflows.refresh.deletion import RowFilter, find_rows
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.export import export
+from rayflow.workflows.refresh.table.rescore import rescored_changes
 from tests.environments import tools
 from tests.environments.scripted import call, job, prompt
 
@@ -61,7 +62,7 @@ def test_a_night_trains_on_the_sampled_tokens_and_promotes_an_agent(tmp_path, to
     trained = {tuple(row.prompt_token_ids): [each.tolist() for each in row.token_ids] for row in encoded}
     assert trained == {tuple(row["prompt_token_ids"]): row["token_ids"] for row in rows}
     assert min(rows[0]["token_ids"][0]) < 0 and all(row.pairs for row in encoded)
-    (evaluated, _) = read_rows([run.artifacts["eval-sample"]], 0, Episodes)
+    (evaluated, _) = read_rows([run.artifacts["eval-sample-policy"]], 0, Episodes)
     assert read_episode(evaluated.episodes[0]).reward == 1
 
     export(PreferenceTable(folder.table), folder.record(1), tmp_path / "pairs", "trl")
@@ -75,7 +76,7 @@ def test_a_night_trains_on_the_sampled_tokens_and_promotes_an_agent(tmp_path, to
     assert generation.environment.factory == COUNTER["factory"]
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_stored_episodes_are_scored_again_while_their_columns_and_tools_stay(
     tmp_path, tool_model, monkeypatch, capsys
 ):
@@ -104,9 +105,12 @@ def test_stored_episodes_are_scored_again_while_their_columns_and_tools_stay(
     assert all(kept[name] == before[0][name] for name in ("episodes", "token_ids", "num_tokens"))
     assert [read_episode(each).reward for each in changed["episodes"][:2]] == [0, 1]
 
+    config, table = RefreshConfig.model_validate(settings), PreferenceTable(folder.table)
+    assert rescored_changes(config, table, 2, tmp_path / "gate").tolist() == [[0, 0], [0, 0]]
+
     module.write_text(module.read_text().replace("Raises the total", "Adds to the total"))
-    with pytest.raises(ArtifactError, match="night_tools:Counter.__doc__ has changed"):
-        rayflow.refresh(settings, date="2026-11-03")
+    rayflow.refresh(settings, date="2026-11-03")
+    assert all("Adds to the total" in row["episode_start"] for row in table_rows(folder))
 
 
 @pytest.mark.slow

@@ -81,7 +81,7 @@ def test_exports_and_tables_have_whole_episodes(run, tool_model, tmp_path):
 
 @pytest.mark.long
 def test_a_new_selection_tells_episodes_with_the_same_answer_apart(run):
-    select = {"kind": "rejection", "text_keyed": True, "shortfall": "keep"}
+    select = {"kind": "rejection", "num_accepted": 4, "text_keyed": True, "shortfall": "keep"}
     again = run.select(overrides={"select": select}, name="again")
     rows = again.candidates(["answer", "accepted"]).to_pylist()
     assert [row["answer"] for row in rows if row["accepted"]].count("done") == 2
