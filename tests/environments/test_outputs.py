@@ -1,11 +1,13 @@
 """Episodes in exports, tables, generations and submitted jobs."""
 
+import io
 import json
 import shlex
 import shutil
 from dataclasses import replace
 
 import pytest
+from rich.console import Console
 
 import rayflow
 from rayflow.cluster.plugins import find_plugins
@@ -22,6 +24,7 @@ from rayflow.sources.base import RowError
 from rayflow.sources.layouts.groups import EPISODES, Groups
 from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.row_reader import ignore
+from rayflow.terminal.listener import printing_to
 from rayflow.workflows.generation.settings import generation_config
 from tests.environments.scripted import call, job, prompt
 
@@ -110,6 +113,16 @@ def test_a_model_never_chooses_its_tools(agent):
     assert (own.tools, own.factory, own.max_turns) == (("mine:add",), None, 2)
     with pytest.raises(ConfigError, match="name tools"):
         generation_config(*agent, ["environment.max_turns=3"])
+
+
+def test_a_generations_own_file_without_the_tools_gets_a_warning(agent, tmp_path):
+    model, data, output = agent
+    settings = {"name": "own", "model": model, "prompts": {"path": data}, "output": output}
+    for more, is_warned in (({}, True), ({"environment": None}, False)):
+        (tmp_path / "own.yaml").write_text(json.dumps(settings | more))
+        with printing_to(Console(file=(said := io.StringIO()), width=500)):
+            generation_config(str(tmp_path / "own.yaml"), None, None, [])
+        assert ("trained with tools" in said.getvalue()) == is_warned
 
 
 @pytest.mark.long
