@@ -35,6 +35,7 @@ from rayflow.storage.bounded_yaml import MAX_DEPTH, BoundedLoader, YamlLimitErro
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.bundled import provided
 from rayflow.storage.encoding import read_text
+from rayflow.storage.inputs import relocated
 from rayflow.storage.paths import Place, as_place, is_url
 from rayflow.storage.variables import expand_variables, typed_place
 from rayflow.training.memory import CHOSEN
@@ -161,7 +162,11 @@ def load_config(
             names the file and every offending key, or the command that the file is for.
     """
     file = typed_place(path)
-    data = verbatim(read_settings(file)) if stored else reduce(_merge, _layers(file, typed=True))
+    data = (
+        verbatim(relocated(read_settings(file), file))
+        if stored
+        else reduce(_merge, _layers(file, typed=True))
+    )
     held = secret_settings(data) if stored else []
     data = overridden(data, overrides)
     if stored and data.get("runs_dir") == str(file.absolute().parent.parent):  # where it lies, `$` or not
@@ -388,7 +393,7 @@ def plain(value: Any, depth: int = 0) -> Any:
     """Settings from Python as a YAML file would give them: paths are texts, numpy's numbers are Python's.
 
     Raises:
-        ConfigError: they are too deep.
+        ConfigError: they are too deep, or hold a function or a table.
     """
     if depth > MAX_DEPTH:
         raise ConfigError(
@@ -402,7 +407,19 @@ def plain(value: Any, depth: int = 0) -> Any:
         return str(value)
     if isinstance(value, os.PathLike):
         return os.fspath(value)
-    return value.tolist() if hasattr(value, "tolist") else value
+    if hasattr(value, "tolist"):
+        return value.tolist()
+    if callable(value):
+        raise ConfigError(
+            f"The settings hold the Python object {getattr(value, '__name__', type(value).__name__)}. Only the reward "
+            'of rayflow.run, evaluate, generate and score can be one. Define it in a module, and write "module:name".'
+        )
+    if hasattr(value, "columns") or hasattr(value, "column_names"):
+        raise ConfigError(
+            f"The settings hold a {type(value).__name__}. Only a dataset of rayflow.run, evaluate, train_reward and "
+            "generate can be one, such as prompts.train. Write it with to_parquet, and give the path."
+        )
+    return value
 
 
 def apply(data: dict[str, Any], settings: dict[str, Any], whole: bool = False) -> None:
