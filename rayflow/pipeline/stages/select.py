@@ -30,6 +30,7 @@ from rayflow.core.rows import (
 )
 from rayflow.core.schema import flat, view
 from rayflow.core.seeds import derive, rng
+from rayflow.environments.transcript import whole_texts
 from rayflow.errors import DataError, NothingToLearnError, RewardError
 from rayflow.pipeline.stages.base import (
     ShardStage,
@@ -269,8 +270,7 @@ class SelectStage(ShardStage):
 
 
 def _compared(row: Any) -> Sequence[str]:
-    """What tells responses apart. Episodes with the same final answer may differ in their calls."""
-    return row.episodes if isinstance(row, Episodes) and row.episodes else row.responses
+    return whole_texts(row.responses, row.episodes if isinstance(row, Episodes) else ())
 
 
 def _subset(row: Any, candidates: np.ndarray) -> Any:

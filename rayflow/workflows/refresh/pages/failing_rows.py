@@ -9,6 +9,7 @@ from statistics import fmean
 from typing import Any
 
 from rayflow.environments.episode import read_episode
+from rayflow.environments.transcript import whole_texts
 from rayflow.models.chat.episode import Episode
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.gate import Findings, Verdict
@@ -96,7 +97,7 @@ def _order(verdict: Verdict, found: Findings) -> tuple[str, Callable[[Row], floa
     levels: dict[str, tuple[str, Callable[[Row], float]]] = {
         "min_distinct": (
             "the fewest distinct responses",
-            lambda row: len(set(row["episodes"] or row["responses"])),
+            lambda row: len(set(whole_texts(row["responses"], row["episodes"] or ()))),
         ),
         "min_paired": ("the fewest pairs", lambda row: len(row["pairs"])),
         "min_acceptance_rate": ("the lowest acceptance rates", lambda row: row["acceptance_rate"]),
