@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field, ValidationInfo, field_validator, model_validator
 
+from rayflow.config.default_method import with_episode_defaults
 from rayflow.config.run import OnCodeChange, RunConfig
 from rayflow.core.options import Options
 from rayflow.errors import ConfigError
@@ -334,7 +335,7 @@ class RefreshConfig(RunConfig):
         if (
             isinstance(block, dict)
             and block.get("promote") not in (None, False)
-            and data.get("reward") is None
+            and (with_episode_defaults(data) if data.get("environment") else data).get("reward") is None
         ):
             raise ValueError(
                 "refresh.promote compares new responses of two models, which the dataset's ratings and pairs cannot "

@@ -74,6 +74,8 @@ VALUES = {
     "scores": DOUBLE,
     "num_tokens": INTS,
     "several_turns": TEXT,
+    "episodes": st.lists(TEXT, max_size=3).map(tuple),
+    "episode_start": TEXT,
     "metadata": TEXT,
     "task": TEXT,
     "reasons": st.lists(TEXT, max_size=3).map(tuple),

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -31,15 +31,21 @@ class SeveralTurns:
         tools: the functions that the assistant may call, as JSON schemas.
         context: the turns before the answers.
         answers: of each response its turns, the last one an assistant's.
+        prompt_ids, sampled_ids, truncated: of sampled episodes, the tokens of the prompt and of each answer, and
+            whether each reached a limit.
     """
 
     tools: list[dict[str, Any]]
     context: list[Turn]
     answers: list[list[Turn]]
+    prompt_ids: list[int] | None = None
+    sampled_ids: list[list[int]] | None = None
+    truncated: list[bool] | None = None
 
     def to_json(self) -> str:
         """As it is stored beside the texts."""
-        return json.dumps(asdict(self), ensure_ascii=False, separators=(",", ":"))
+        given = {name: value for name, value in vars(self).items() if value is not None}
+        return json.dumps(given, ensure_ascii=False, separators=(",", ":"))
 
     @classmethod
     def from_json(cls, text: str) -> SeveralTurns:
@@ -52,6 +58,7 @@ class SeveralTurns:
         """Ids of the prompt [P], and of each response [R_i], int32.
 
         With `appended`, turns stay as they were generated where the template rewrites them once others follow.
+        Episodes keep their sampled tokens, unless this tokenizer or its template gives their prompt other tokens.
 
         Raises:
             ModelError: the tokenizer has no chat template, or one that cannot continue these turns.
@@ -59,12 +66,20 @@ class SeveralTurns:
         """
         before = templated(tokenizer, self.context, chat, self.tools, add_generation_prompt=True)
         _check_written(tokenizer, before, [*_names_of_tools(self.tools), *_names_called(self.context)])
+        prompt_ids = np.asarray(token_ids(tokenizer, before), dtype=np.int32)
+        if self.sampled_ids and prompt_ids.tolist() == self.prompt_ids:
+            size = len(tokenizer)
+            if all(-size <= min(ids) and max(ids) < size for ids in self.sampled_ids):
+                return prompt_ids, tuple(np.array(ids, np.int32) for ids in self.sampled_ids)
+        appended = appended or self.truncated is not None
         answers = [self._answer_ids(tokenizer, before, answer, chat, appended) for answer in self.answers]
+        for place in np.flatnonzero(self.truncated or ()):
+            answers[place] = answers[place][:-1]
         if has_encoder(tokenizer) and not all(is_own(ids).all() for ids in answers):
             raise DataError(
                 "An encoder-decoder learns one assistant turn from a row. Give each turn its own row."
             )
-        return np.asarray(token_ids(tokenizer, before), dtype=np.int32), tuple(answers)
+        return prompt_ids, tuple(answers)
 
     def _answer_ids(
         self, tokenizer: Any, written: str, answer: Sequence[Turn], chat: ChatOptions, appended: bool

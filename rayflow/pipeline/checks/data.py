@@ -168,6 +168,8 @@ def look_at(plan: Plan) -> list[Looked]:
             looked = replace(looked, ranker=encode)
         if stage.source.mix or seen.unread or seen.taken_as(FOR_REWARDS):
             looked = replace(looked, rewarded=_rewarded(rewards), has_reward=bool(rewards))
+        if getattr(getattr(plan.config, "environment", None), "factory", None):
+            looked = replace(looked, rewarded=None)  # its `reset` gets every column
         if is_stored:
             lacking = {
                 *seen.unread,

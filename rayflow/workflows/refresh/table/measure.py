@@ -15,9 +15,19 @@ import pyarrow as pa
 
 from rayflow.core.outcomes import TOLERANCE, sum_by_prompt
 from rayflow.core.schema import flat
+from rayflow.environments.transcript import whole_texts
 from rayflow.report.histograms import Histogram, bin_edges, count_in_bins
 
-COLUMNS = ("prompt_id", "responses", "rewards", "num_tokens", "acceptance_rate", "margins", "attempt")
+COLUMNS = (
+    "prompt_id",
+    "responses",
+    "episodes",
+    "rewards",
+    "num_tokens",
+    "acceptance_rate",
+    "margins",
+    "attempt",
+)
 FINE = 64
 """Bins per drawn bin, in which distributions are compared."""
 
@@ -113,6 +123,11 @@ def measure(batches: Iterable[pa.RecordBatch], verifier: bool = False) -> Measur
         tokens, responses_each = flat(table.column("num_tokens"))
         margins, counts = flat(table.column("margins"))
         texts = table.column("responses").to_pylist()
+        if "episodes" in table.column_names:
+            texts = [
+                whole_texts(text, own or ())
+                for own, text in zip(table["episodes"].to_pylist(), texts, strict=True)
+            ]
         rows, responses, pairs = rows + len(sizes), responses + len(rewards), pairs + int(counts.sum())
         sums["reward"].add(_group_means(rewards, sizes))
         sums["tokens"].add(_group_means(tokens, responses_each))
