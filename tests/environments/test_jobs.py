@@ -19,7 +19,7 @@ from rayflow.core.rows import (
 )
 from rayflow.core.schema import view
 from rayflow.environments.episode import read_episode
-from rayflow.errors import ConfigError, ModelError, StageError
+from rayflow.errors import ConfigError, DataError, ModelError, StageError
 from rayflow.pipeline.stages.base import read_rows
 from rayflow.pipeline.stages.evaluate import on_one_scale
 from rayflow.pipeline.stages.rubric import CriterionWeights
@@ -155,3 +155,9 @@ def test_a_failed_episode_never_earns_the_other_models_reward(other, ending, exp
         {"a": side(other, ending), "b": side(-9.0, "stop")},
     )
     assert paired_sides(*(StoredSide(each, {}) for each in sides), reward)[0][0].rewards == [-9]
+
+
+def test_rows_that_only_the_environment_tells_apart_are_not_dropped_unnoticed(tmp_path, tool_model):
+    rows = [{"prompt": prompt(RIGHT), "goal": goal} for goal in range(9)]
+    with pytest.raises(DataError, match="8 of 9 rows repeat an earlier prompt"):
+        rayflow.run(job(tmp_path, tool_model, rows, {"factory": f"{MODULE}:Counter"}), dry_run=True)

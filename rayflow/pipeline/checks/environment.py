@@ -19,6 +19,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.rewards.environment import reads_environment
 from rayflow.runtime.coroutines import LoopThread
+from rayflow.sources.read import DUPLICATES, OTHER_CHECKS
 
 
 def check_environment(plan: Plan, looked: Sequence[Looked]) -> list[Looked]:
@@ -38,6 +39,8 @@ def check_environment(plan: Plan, looked: Sequence[Looked]) -> list[Looked]:
         return result
     source, tokenizer = looked[place], load_tokenizer(resolve_model(plan.config.model))
     required_call_format(tokenizer)
+    for each in looked if stage.environment.factory else ():
+        _check_distinct(each)
     with closing(ToolHost(stage.environment)) as host, closing(LoopThread("environment")) as loop:
         try:
             description, opening = loop.run(_tried(host, source.survey.first[0]))
@@ -63,6 +66,18 @@ def check_environment(plan: Plan, looked: Sequence[Looked]) -> list[Looked]:
         source, shown=opening.prompt, notes=(*source.notes, note), doubts=(*source.doubts, *doubts)
     )
     return result
+
+
+def _check_distinct(looked: Looked) -> None:
+    """In TRL, all rows may have one prompt, which `reset` completes. Here the prompt is a row's identity."""
+    seen = looked.survey
+    repeated = seen.dropped[OTHER_CHECKS] + seen.dropped[DUPLICATES[Prompt]]
+    if repeated > seen.num_usable:
+        raise DataError(
+            f"{looked.source.name}: {repeated:,} of {seen.num_rows:,} rows repeat an earlier prompt, and would be "
+            "dropped, although the environment may give them another task. Make the prompts differ, for instance by "
+            'a column: prompt_template: "Task {id}. {prompt}". Remove rows that are real duplicates.'
+        )
 
 
 async def _tried(host: ToolHost, row: Prompt) -> tuple[Description, Opening]:
