@@ -90,7 +90,7 @@ def ours(model: Path, tool: str, count: int) -> float:
     begin = time.perf_counter()
     run = rayflow.run(settings, until="sample", quiet=True)
     seconds = time.perf_counter() - begin
-    assert run.candidates()["response"].to_pylist() == ["done"] * count * NUM_CANDIDATES
+    assert run.candidates()["answer"].to_pylist() == ["done"] * count * NUM_CANDIDATES
     return count * NUM_CANDIDATES / seconds
 
 
