@@ -26,7 +26,7 @@ LAYERS: tuple[set[str], ...] = (
     {"storage"},
     {"notifications"},
     {"models"},
-    {"demo_model", "demo_tickets"},
+    {"demo_model", "demo_orders", "demo_tickets"},
     {"endpoints"},
     {"engines"},
     {"judges"},

@@ -61,9 +61,10 @@ def data(
     from rayflow.config import PromptSource
     from rayflow.config.load import load_options
     from rayflow.pipeline.checks.data import explain
+    from rayflow.results.run_models import model_named
 
     source = load_options({"path": path}, set_, PromptSource, f"The settings of {path}")
-    emit_all(explain(source, model))
+    emit_all(explain(source, model and model_named(model)))
 
 
 def report(run_folder: RunFolder) -> None:

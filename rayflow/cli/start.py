@@ -73,8 +73,20 @@ def init(
         Path, typer.Argument(metavar="DIR", help="The directory to write to. It is created if needed.")
     ] = Path(),
     reward: Annotated[
-        Start, typer.Option(metavar="KIND", help=f"The reward to start from: {', '.join(get_args(Start))}.")
+        str,
+        typer.Option(
+            metavar="KIND",
+            help=f"Your function as MODULE:FUNCTION, or the reward to start from: {', '.join(get_args(Start))}.",
+        ),
     ] = "sentiment",
+    model: Annotated[
+        str | None,
+        typer.Option(
+            "--model",
+            metavar="MODEL",
+            help="The model to fine-tune: a Hub id, or a model's or a run's directory.",
+        ),
+    ] = None,
     data: Annotated[
         str | None,
         typer.Option(
@@ -89,7 +101,14 @@ def init(
         ),
     ] = None,
     answer: Annotated[
-        str | None, typer.Option(metavar="COLUMN", help="The table's column of right answers.")
+        str | None,
+        typer.Option(metavar="COLUMN", help="The table's column of right answers. Cells may be empty."),
+    ] = None,
+    test: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DATASET", help="Test prompts with the table's columns, for the final comparison."
+        ),
     ] = None,
     set_: Annotated[
         list[str] | None,
@@ -108,18 +127,25 @@ def init(
     by a comma, a semicolon or a bar, match in any order. For a list of other texts, the first item is trained and any
     item is right. A column `system` that holds sentences is the system message.
 
-    A tenth of the prompts is held out: at least 30 and four for each label, and at most 500 and a fifth. The dry run
-    warns if the trained text does not get full marks, and stops if it is also in the prompt.
+    With --answer and a reward such as your function, the run imitates the answers and then learns from the reward.
+
+    Without --test, a tenth of the prompts is held out: at least 30 and four for each label, and at most 500 and a
+    fifth. The dry run warns if the trained text does not get full marks, and stops if it is also in the prompt.
     """
     from rayflow.errors import ConfigError
     from rayflow.starts.project import PROJECT, write_project
     from rayflow.starts.table import Table
 
-    if data is None and (template or answer or set_):
-        raise ConfigError("--template, --answer and --set describe a table: name it with --data.")
+    if ":" not in reward and reward not in get_args(Start):
+        kinds = ", ".join(get_args(Start))
+        raise typer.BadParameter(
+            f"'{reward}' is not MODULE:FUNCTION, or one of {kinds}.", param_hint="--reward"
+        )
+    if data is None and (template or answer or test or set_):
+        raise ConfigError("--template, --answer, --test and --set describe a table: name it with --data.")
     is_open = data is not None and getattr(context.get_parameter_source("reward"), "name", "") == "DEFAULT"
-    table = None if data is None else Table(data, template, answer, tuple(set_ or ()))
-    files, told = write_project(folder, None if is_open else reward, table)
+    table = None if data is None else Table(data, template, answer, tuple(set_ or ()), test)
+    files, told = write_project(folder, None if is_open else reward, table, model)
     console.print(
         f"[bold]{verbatim(folder.absolute() if folder == Path() else folder)}[/] contains {', '.join(sorted(files))}.",
         soft_wrap=True,

@@ -422,14 +422,28 @@ class ComputeOptions(Options):
         return pool
 
 
+class WarmUpOptions(Options):
+    """Round 1 as supervised fine-tuning on the training prompts that have a target. `train` gives its other settings.
+
+    Attributes:
+        num_epochs: passes over the targets.
+        learning_rate: its peak learning rate. If unset, 1e-5, or 1e-4 with an adapter.
+    """
+
+    num_epochs: int = Field(default=3, ge=1)
+    learning_rate: float | None = Field(default=None, gt=0, allow_inf_nan=False)
+
+
 class RoundOptions(Options):
     """Iterative training: each round samples from the model so far, and trains it. The best round is kept if better.
 
     Attributes:
         num: the number of rounds, or "auto" to repeat until the gain ends.
+        warm_up: imitate the dataset's targets in round 1, and sample from round 2 on. The warm-up counts in `num`, and
+            is compared and limited like any round.
         patience: with `num: auto`, stop after this many rounds in a row without a gain or an upward trend.
         on_harm: "discard" a round that does harm, and scale back one that passes the drift limit; or "continue" every
-            round as it is, for a schedule of `overrides` that begins with a warm-up.
+            round as it is, for a schedule of `overrides` whose first rounds may lower the reward.
         on_reward_change: "stop" refuses another reward. With "continue", it judges the finished rounds again, and
             trains the further ones.
         reference: the reference model of later rounds: the "previous" round's policy, or the "original" SFT model.
@@ -442,6 +456,7 @@ class RoundOptions(Options):
     """
 
     num: PositiveInt | Literal["auto"] = 1
+    warm_up: WarmUpOptions | None = None
     patience: int = Field(default=4, gt=0)
     on_harm: Literal["discard", "continue"] = "discard"
     on_reward_change: Literal["stop", "continue"] = "stop"
@@ -459,8 +474,32 @@ class RoundOptions(Options):
         except ValueError:
             raise ValueError("Input should be a whole number greater than 0, or auto") from None
 
+    @field_validator("warm_up", mode="before")
+    @classmethod
+    def _of_flag(cls, value: Any) -> Any:
+        return ({} if value else None) if isinstance(value, bool) else value
+
+    @property
+    def first_sampled(self) -> int:
+        """The number of the first round that trains with the job's own method."""
+        return 2 if self.warm_up else 1
+
+    @property
+    def first_alike(self) -> int:
+        """The number of the first round from which all rounds have the same settings."""
+        return max(self.first_sampled, len(self.overrides) + 1)
+
     @model_validator(mode="after")
     def _fits(self) -> RoundOptions:
+        if self.warm_up and self.num == 1:
+            raise ValueError(
+                "warm_up is round 1, and no round follows it: set num to 2 or more, or auto. For SFT alone, remove "
+                "warm_up and set source: targets"
+            )
+        if self.warm_up and (not self.resample or self.reference == "original"):
+            raise ValueError(
+                "the rounds after warm_up sample from its model and refer to it: remove resample and reference"
+            )
         if self.num == "auto" and self.on_harm == "continue":
             raise ValueError(
                 "num: auto continues only rounds that do no harm: remove on_harm, or give num a number"
@@ -655,6 +694,10 @@ class RunConfig(JobConfig):
         num, overrides = self.rounds.num, self.rounds.overrides
         if num != "auto" and len(overrides) > num:
             raise ValueError(f"rounds.overrides has {len(overrides)} entries for {num} rounds")
+        if self.rounds.warm_up and self.source != "sampled":
+            raise ValueError(
+                f"the rounds after rounds.warm_up sample their responses: remove it, or source: {self.source}"
+            )
         if self.reward is None and (num == "auto" or self.evaluate.validation):
             raise ValueError("reward is required to compare rounds: add one, or give rounds.num a number")
         if num == 1 and self.evaluate.validation and self.prompts.validation is None:

@@ -63,7 +63,7 @@ ROUNDS = Kind(
     "a job of rounds",
     "rounds.json",
     first=0,
-    steps=(rounds.write_history, rounds.correct_settings, verdicts.compare_with_start),
+    steps=(rounds.write_history, rounds.correct_settings, verdicts.compare_with_start, rounds.note_warm_up),
     inner=("round-*",),
 )
 TABLE = Kind(

@@ -78,3 +78,8 @@ def correct_settings(job: Directory) -> None:
         prompts = job.settings(f"round-{each['number']}/config.yaml").get("prompts", {})
         each["train_range"] = each["train_range"] or prompts.get("train_range")
     job.write_json(_HISTORY, history)
+
+
+def note_warm_up(job: Directory) -> None:
+    """Format 4 records whether round 1 is a warm-up."""
+    job.write_json(_HISTORY, {"has_warm_up": False} | job.json(_HISTORY))

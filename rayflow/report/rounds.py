@@ -126,7 +126,7 @@ def write_rounds_report(root: Place) -> tuple[Place, str]:
         name=root.name,
         when=moment(datetime.now(UTC)),
         lead=lead,
-        facts=_facts(summaries.get(1)),
+        facts=_facts(history, summaries),
         cards=_cards(history, shown, verdict, seconds),
         notes=notes,
         sections=sections,
@@ -141,6 +141,7 @@ def _rows(history: History, is_running: bool) -> list[dict[str, Any]]:
     rows = []
     for each in history.rounds:
         row: dict[str, Any] = {"number": each.number, "name": each.name, "continues": _model_name(each.start)}
+        row |= {"is_warm_up": True} if history.is_warm_up(each.number) else {}
         if (result := each.result) is None:
             rows.append(row | {"outcome": "Running." if is_running else "Unfinished."})
             continue
@@ -154,11 +155,14 @@ def _rows(history: History, is_running: bool) -> list[dict[str, Any]]:
     return rows
 
 
-def _facts(first_summary: dict[str, Any] | None) -> list[Fact]:
-    if not first_summary:
+def _facts(history: History, summaries: dict[int, dict[str, Any]]) -> list[Fact]:
+    if not (first_summary := summaries.get(1)):
         return []
+    method = method_fact(first_summary.get("method_name", ""), first_summary["method"])
+    if history.has_warm_up and (later := summaries.get(2)):
+        method = method_fact(f"{first_summary['method_name']}, then {later['method_name']}", later["method"])
     return [
-        method_fact(first_summary.get("method_name", ""), first_summary["method"]),
+        method,
         Fact("Model", first_summary["model"]),
         Fact("Reward", first_summary["reward"]),
     ]
@@ -178,7 +182,8 @@ def round_line(root: Place, history: History, number: int) -> str:
     parts += [] if result.kept_drift is None else [f"drift {result.kept_drift:.3f}"]
     parts += [f"rate {rate_text(result.learning_rate)}"] if result.learning_rate else []
     parts.append(words.duration(result.seconds))
-    return f"round {number}: {', '.join(parts)}. {outcome_of(history, number)}".strip()
+    kind = " (warm-up)" if history.is_warm_up(number) else ""
+    return f"round {number}{kind}: {', '.join(parts)}. {outcome_of(history, number)}".strip()
 
 
 def outcome_of(history: History, number: int) -> str:
@@ -236,6 +241,8 @@ def _lead(history: History, result: int, verdict: StoredVerdict | None, is_runni
         change = "is" if before is None else f"rose from {words.reward(before, after)} to"
         reward = f"the {_part(history)} reward {change} {words.reward(after, before)}"
         lines.append(f"Round {number} is the best of {finished}: {reward}.")
+    if history.has_warm_up and history.results:
+        lines.append(_of_warm_up(history))
     if history.stop is not None:
         lines.append(history.stop.text)
     elif is_running:
@@ -244,6 +251,18 @@ def _lead(history: History, result: int, verdict: StoredVerdict | None, is_runni
     elif not history.is_sequence:
         lines.append("The job is not finished. Run the same command again to resume it.")
     return "\n".join(lines)
+
+
+def _of_warm_up(history: History) -> str:
+    """What the targets have taught, apart from what the reward has added."""
+    result = history.results[1]
+    told = f"Round 1 was the warm-up, which imitated {words.count(result.num_rows, 'answer')}"
+    if not (result.is_continued or history.continues_harm):
+        return f"{told}. It did harm, so the later rounds began without it."
+    before, after = history.start_of(1).rewards.get(REWARD), result.scores.rewards.get(REWARD)
+    if before is None or after is None:
+        return f"{told}."
+    return f"{told} and took the reward from {words.reward(before, after)} to {words.reward(after, before)}."
 
 
 def _why_start(history: History, number: int, verdict: StoredVerdict | None) -> str:
@@ -392,7 +411,7 @@ def _against_time(
             value,
             tooltip=f"{_model_name(number)}: {words.number(value)}",
             # Rounds gather just below a limit, where their numbers would cover its name.
-            label="" if limit else str(number or "start"),
+            label="" if limit else "warm-up" if history.is_warm_up(number) else str(number or "start"),
             low=value - errors.get(number, 0.0),
             high=value + errors.get(number, 0.0),
         )

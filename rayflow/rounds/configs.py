@@ -132,7 +132,7 @@ def checked_rounds(config: RunConfig) -> list[RunConfig]:
         ConfigError: a round's overrides cannot be used, or would change what it takes over from the first round.
     """
     num = config.rounds.num
-    numbers = range(1, 1 + (len(config.rounds.overrides) + 2 if num == "auto" else num))
+    numbers = range(1, 1 + (config.rounds.first_alike + 1 if num == "auto" else num))
     rounds = [round_config(config, number, config.model) for number in numbers]
     if not config.rounds.resample:
         for number, each in enumerate(rounds[1:], start=2):
@@ -188,6 +188,8 @@ def round_config(config: RunConfig, number: int, model: str) -> RunConfig:
     overrides = config.rounds.overrides[number - 1 : number]
     for each in overrides:
         _check_own(each, number)
+    if number < config.rounds.first_sampled:
+        config = _as_warm_up(config)
     if size := round_size(config):
         if config.rounds.prompts_per_round == "auto":
             config = with_sizes(config, size, batch_size(config, size))
@@ -212,6 +214,30 @@ def round_config(config: RunConfig, number: int, model: str) -> RunConfig:
     if number > 1:
         settings |= _later(config, number, model)
     return _overridden(config.model_copy(update=settings), overrides[0] if overrides else {})
+
+
+def _as_warm_up(config: RunConfig) -> RunConfig:
+    """SFT on all training prompts that have a target. Its model is measured exactly as those of later rounds are."""
+    options = config.rounds.warm_up
+    assert options is not None
+    settings: dict[str, Any] = {
+        "source": "targets",
+        "select": None,
+        "pair": None,
+        "prompts.train.require_target": True,
+        "prompts.train_size": None,
+        "prompts.train_range": None,
+        "reference.source": "recompute",
+        "rounds.warm_up": None,
+        "rounds.prompts_per_round": None,
+        "train.loss": {"kind": "sft"},
+        "train.num_epochs": options.num_epochs,
+        "train.learning_rate": options.learning_rate,
+        "train.choose": None,
+    }
+    if config.train.searches:
+        settings["evaluate.limits"] = config.limits.model_dump(mode="json")
+    return _overridden(config, settings)
 
 
 def _overridden(config: RunConfig, settings: dict[str, Any]) -> RunConfig:

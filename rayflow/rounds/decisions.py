@@ -143,17 +143,19 @@ def next_start(history: History) -> int:
 
 def next_round(config: RunConfig, history: History) -> Round:
     """The start and the training settings of the round after the finished ones."""
-    results = history.results
-    round_ = Round(number=len(results) + 1, start=next_start(history))
+    round_ = Round(number=len(history.results) + 1, start=next_start(history))
+    results = {number: result for number, result in history.results.items() if not history.is_warm_up(number)}
     trained = [number for number, result in results.items() if result.learning_rate or result.target_kl]
     if not trained:
-        return replace(round_, learning_rate=history.rounds[0].learning_rate if results else None)
+        return replace(
+            round_, learning_rate=history.rounds[min(results) - 1].learning_rate if results else None
+        )
     record, last = history.rounds[trained[-1] - 1], results[trained[-1]]
     if config.train.searches:  # it begins at the last winner
         return replace(round_, learning_rate=last.learning_rate)
     if history.continues_harm:
         return round_
-    start_drift = 0.0 if record.start == START else results[record.start].kept_drift or 0.0
+    start_drift = 0.0 if record.start == START else history.results[record.start].kept_drift or 0.0
     tuning = next_tuning(last, last.num_rows, config.train.stay_close, config.limits.max_drift, start_drift)
     if config.train.is_adaptive:
         # It gained, and its excess is removed. The nights' cut would stall a job that has only touched the limit.
@@ -207,7 +209,8 @@ def _has_learned(history: History) -> bool:
     """A round that hardly changed the model, and had no significant gain, is the best one by chance."""
     return any(
         each.is_best and (not each.failed or each.drift is None or each.drift >= NEGLIGIBLE_DRIFT)
-        for each in history.results.values()
+        for number, each in history.results.items()
+        if not history.is_warm_up(number)
     )
 
 
@@ -227,7 +230,7 @@ def why_stop(config: RunConfig, history: History, prompts: str, limits: str) -> 
     recent = list(
         itertools.takewhile(
             lambda each: (each.prompts, each.limits) == (prompts, limits) and not each.has_former_reward,
-            reversed(finished),
+            (each for each in reversed(finished) if not history.is_warm_up(each.number)),
         )
     )
     results = [each.result for each in recent if each.result is not None]  # the latest one first

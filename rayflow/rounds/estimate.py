@@ -13,12 +13,12 @@ from rayflow.pipeline.plan import Plan
 from rayflow.plans.run import build_run_plan
 from rayflow.rounds.configs import without_evaluation, without_repeated_checks
 from rayflow.rounds.history import History
+from rayflow.rounds.prompts import FEW_PROMPTS
 from rayflow.training.memory import model_size, saved_bytes
 
 _KEPT_MODELS = 4
 """Under `auto`, besides the one in training: the best, its start, the latest, and a scaled copy."""
 _EXAMPLE_ROUNDS = 10
-_FEW_PROMPTS = 16
 
 
 def validation_lines(config: RunConfig, history: History) -> Iterator[str]:
@@ -34,8 +34,8 @@ def validation_lines(config: RunConfig, history: History) -> Iterator[str]:
         return
     source = "of prompts.validation" if validation.border is None else "set aside from training"
     yield f"Rounds are compared on {count(validation.num_prompts, 'prompt')} {source}."
-    if validation.num_prompts < _FEW_PROMPTS:
-        yield f"On fewer than {_FEW_PROMPTS} prompts, chance decides between rounds. Add prompts."
+    if validation.num_prompts < FEW_PROMPTS:
+        yield f"On fewer than {FEW_PROMPTS} prompts, chance decides between rounds. Add prompts."
 
 
 def whole_job_lines(config: RunConfig, history: History, plans: Sequence[Plan]) -> tuple[list[str], float]:
@@ -62,7 +62,8 @@ def whole_job_lines(config: RunConfig, history: History, plans: Sequence[Plan]) 
         lines.append(f"The job stops after {count(config.rounds.patience, 'round')} without a gain. {bound}.")
     rounds = [first, *later, *[typical] * (num - len(plans))][done:num]
     whole = f"The whole job ({count(len(rounds), 'round')}{' left' if done else ''})"
-    seconds = [each.seconds for each in history.results.values() if not each.untrained]
+    timed = (each for number, each in history.results.items() if not history.is_warm_up(number))
+    seconds = [each.seconds for each in timed if not each.untrained]
     if hours := sum(map(gpu_hours_of, [*rounds, verdict])):
         wall = sum(map(wall_hours_of, [*rounds, verdict]))
         lines.append(
@@ -74,7 +75,9 @@ def whole_job_lines(config: RunConfig, history: History, plans: Sequence[Plan]) 
         limit = (
             f", and budget.hours is {config.budget.hours:g}" if config.budget and config.budget.hours else ""
         )
-        lines.append(f"{whole}: without a known GPU, the time is estimated after round 1{limit}.")
+        lines.append(
+            f"{whole}: without a known GPU, the time is estimated after round {config.rounds.first_sampled}{limit}."
+        )
     policy = model_size(config.model)
     model = saved_bytes(policy, config.train) if policy else 0
     data = sum(need.disk for each in (*rounds, verdict) for need in each if need.stage != "train")

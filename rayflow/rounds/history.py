@@ -173,6 +173,7 @@ class History:
         is_sequence: its rounds are plain runs in a row: none is discarded or validated, and each answers the held-out
             prompts with its own seed.
         continues_harm: `rounds.on_harm: continue`, which such a job has too.
+        has_warm_up: round 1 imitates the targets. Its rate and its outcome say nothing about the later rounds' method.
         validation: None if rounds are compared on the evaluation prompts, or not at all.
         start: the starting model's scores.
         max_drift: the limit of the latest round.
@@ -184,6 +185,7 @@ class History:
     is_auto: bool = False
     is_sequence: bool = False
     continues_harm: bool = False
+    has_warm_up: bool = False
     validation: Validation | None = None
     start: Scores = Scores()
     max_drift: float | None = None
@@ -219,6 +221,10 @@ class History:
             return not trained[number].harm, mean if gain is None else gain, number
 
         return max(trained, key=rank, default=None)
+
+    def is_warm_up(self, number: int) -> bool:
+        """See `has_warm_up`."""
+        return self.has_warm_up and number == 1
 
     def scores_of(self, number: int) -> Scores:
         """Of a finished round, or of `START`."""
@@ -269,6 +275,7 @@ def read_history(root: Place) -> History | None:
             is_auto=data["is_auto"],
             is_sequence=data["is_sequence"],
             continues_harm=data["continues_harm"],
+            has_warm_up=data["has_warm_up"],
             validation=data["validation"] and Validation(**data["validation"]),
             start=Scores(**data["start"]),
             max_drift=data["max_drift"],

@@ -25,6 +25,7 @@ from rayflow.rounds.configs import (
     checked_rounds,
     chosen_config,
     loop_config,
+    round_config,
     without_evaluation,
     without_repeated_checks,
 )
@@ -78,12 +79,15 @@ class JobDir:
 
     def checked_plans(self) -> list[Plan]:
         """Those of `checked_rounds`, with the evaluation."""
-        first = self._planned(History(is_auto=self.history.is_auto))
+        first = self._planned(History(is_auto=self.history.is_auto))  # as if there were no warm-up
         common = with_sizes(self.common, first.train_size, first.batch_size)
         if common.train.learning_rate == "auto" and not common.train.searches:
             train = common.train.model_copy(update={"learning_rate": first.learning_rate})
             common = common.model_copy(update={"train": train})
-        plans = [self._plan_of(*each) for each in enumerate(checked_rounds(common), start=1)]
+        configs = checked_rounds(common)
+        if self.history.has_warm_up:  # it keeps the configured batch size
+            configs[0] = round_config(self.common, 1, self.common.model)
+        plans = [self._plan_of(*each) for each in enumerate(configs, start=1)]
         check_enough_prompts(self.config)
         return plans
 
@@ -107,7 +111,7 @@ class JobDir:
 
     def _plan_of(self, number: int, config: RunConfig) -> Plan:
         plan, rounds = build_run_plan(config), self.config.rounds
-        if number > len(rounds.overrides) + 1:
+        if number > rounds.first_alike:
             plan = without_repeated_checks(plan)
         plan = self._snapshots.applied(plan, tuple(self.root / round_name(each) for each in range(1, number)))
         return with_stored_prompts(plan, rounds.resample, self._force)
@@ -115,14 +119,17 @@ class JobDir:
     def _planned(self, history: History) -> Round:
         """The round after the finished ones."""
         common, round_ = self.common, next_round(self.common, history)
+        round_ = replace(round_, prompts=self.prompts, limits=self.limits)
+        if history.is_warm_up(round_.number):
+            return round_
         round_ = replace(round_, train_size=self._size, batch_size=self._batch_size)
-        train = common.train
-        if round_.number == 1 and train.learning_rate == "auto" and not train.searches:
+        train, is_first = common.train, round_.number == 1 + history.has_warm_up
+        if is_first and train.learning_rate == "auto" and not train.searches:
             prompts = num_usable(common, self._size or sys.maxsize)
             steps = math.ceil(prompts / (self._batch_size or train.batch_size)) * train.num_epochs
             size = model_size(common.model) or model_size(fetched(common.model))
             round_ = replace(round_, learning_rate=first_rate(train, size.parameters if size else 1e9, steps))
-        return replace(round_, prompts=self.prompts, limits=self.limits)
+        return round_
 
     @contextmanager
     def opened(self, retry_failed: bool) -> Iterator[None]:
@@ -173,8 +180,8 @@ class JobDir:
     def _is_outdated(self, number: int, retry_failed: bool) -> bool:
         history, run = self.history, self.root / round_name(number)
         result = history.results[number]
-        # Under `auto`, the models that later rounds began with are gone. Round 1 shows a change for all.
-        if history.is_auto and number > 1:
+        # Under `auto`, the models that later rounds began with are gone. The first one shows a change for all.
+        if history.is_auto and number > self.config.rounds.first_sampled:
             return not has_stamp(run, result.stamp)
         plan = self.plan(number, evaluated=True)
         self.renew(plan, self._force)
@@ -265,12 +272,19 @@ class JobDir:
     def evaluated_plan(self, number: int) -> Plan:
         """Of the round that has become the result, ready for its evaluation."""
         plan, validated = self.plan(number, evaluated=True), self.plan(number)
-        self.renew(plan, [name for name in self._force if name not in validated.stages])
+        self.renew(
+            plan, [name for name in self._force if name in plan.stages.keys() - validated.stages.keys()]
+        )
         return plan
 
     def renew(self, plan: Plan, force: Collection[str]) -> None:
         """See `renewal.renew`."""
         shares = not self.config.rounds.resample and plan.config.name != round_name(1)
+        if "score" in force and "score" not in plan.stages:  # a warm-up's validation has the same reward
+            force = [
+                *force,
+                *(n for n, each in plan.stages.items() if each.reward_options == self.config.reward),
+            ]
         renew(plan, self.plan(1) if shares else None, list(force))
 
     def shared(self, plan: Plan) -> Sequence[str]:
@@ -280,12 +294,18 @@ class JobDir:
 
 def _history_of(config: RunConfig) -> History:
     root, is_auto = config.root, config.rounds.num == "auto"
-    history = read_history(root)
+    history, has_warm_up = read_history(root), config.rounds.warm_up is not None
     if history is None and (root / "run.json").exists():
         raise ArtifactError(f"{root} holds a run without rounds. Start the rounds {_from_model_of(root)}")
     if history is None or _has_computed_nothing(root, history):
         has_validation = config.reward and (is_auto or config.prompts.validation or config.prompts.evaluation)
-        return History(is_auto=is_auto, validation=planned_validation(config) if has_validation else None)
+        validation = planned_validation(config) if has_validation else None
+        return History(is_auto=is_auto, has_warm_up=has_warm_up, validation=validation)
+    if has_warm_up != history.has_warm_up:
+        raise ArtifactError(
+            f"{root} began {'with' if history.has_warm_up else 'without'} rounds.warm_up, and cannot change that. "
+            "Restore the setting, or give the job a new name: --set name=NEW."
+        )
     if is_auto and not history.is_auto:
         raise ArtifactError(
             f"{root} began with a fixed number of rounds, which are measured differently. Raise that number, or start "

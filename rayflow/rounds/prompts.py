@@ -20,6 +20,8 @@ from rayflow.sources.read import read, split_keys
 
 _MIN_PROMPTS, _MIN_RESPONSES = 128, 160
 """A validation is not cut below these sizes: on less, rounds would be chosen by chance."""
+FEW_PROMPTS = 16
+"""On fewer, chance alone decides between rounds."""
 
 
 def validation_size(prompts_per_round: int) -> int:
@@ -27,8 +29,11 @@ def validation_size(prompts_per_round: int) -> int:
     return max(_MIN_PROMPTS, prompts_per_round // 2)
 
 
-def planned_validation(config: RunConfig) -> Validation:
+def planned_validation(config: RunConfig) -> Validation | None:
     """Half of a round's prompts and an eighth of its responses, which keeps measuring below a fifth of the time.
+
+    None if a fixed number of rounds with a warm-up can spare too few prompts, as in a small night. The evaluation
+    prompts then compare the rounds.
 
     Raises:
         ConfigError: no training prompt can be set aside.
@@ -53,11 +58,17 @@ def planned_validation(config: RunConfig) -> Validation:
         size = min(
             size, len(positions) // 2 if config.evaluate.validation else round(FRACTION * len(positions))
         )
+        if train.partly_labelled:  # the rows with a target have the hash 0
+            size = min(size, sum(each > 0 for each in positions) // 2)
+        rounds = config.rounds
+        if size < FEW_PROMPTS and rounds.warm_up and rounds.num != "auto" and not config.evaluate.validation:
+            return None
         border = positions[max(1, size) - 1]
         if border == positions[-1]:
             raise ConfigError(
                 f"No prompt of {train.name} can be set aside to compare the rounds: there are too few, or most have "
-                "the same first message or value of split_by. Add prompts, or set prompts.validation."
+                "the same first message or value of split_by, or a target under partly_labelled. Add prompts, "
+                "or set prompts.validation."
             )
     size, responses = max(1, size), max(_MIN_RESPONSES, per_round * config.sample.num_drawn // 8)
     return Validation(
@@ -113,6 +124,7 @@ def check_enough_prompts(config: RunConfig) -> None:
         or committed_stage(config.root / round_name(num), "prompts")
     ):
         return
+    num -= config.rounds.first_sampled - 1
     if (found := num_usable(config, num * size)) < num * size:
         raise ConfigError(
             f"{num} rounds of {size:,} new prompts need {num * size:,}, and {config.prompts.train.name} has "

@@ -86,12 +86,14 @@ def finish_scaling(plan: Plan) -> None:
 def delete_unused(root: Place, history: History) -> None:
     """Delete the checkpoints of finished rounds, and under `auto` the models that nothing will read again.
 
-    The result's own starting model stays, because `rayflow select` and a recomputed stage begin with it.
+    The result's own starting model stays, because `rayflow select` and a recomputed stage begin with it. So does the
+    warm-up's model, from which the rounds start again under other settings.
     """
     results = {
         number: history.rounds[number - 1] for number in (history.chosen, *history.delivered) if number
     }
     needed = {next_start(history), *results, *(each.start for each in results.values())}
+    needed |= {1} if history.has_warm_up else set()
     for round_ in history.rounds:
         for train in stored_stages(root / round_.name).get("train", []) if round_.result else ():
             delete(train / "checkpoints")

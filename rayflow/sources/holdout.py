@@ -2,6 +2,7 @@
 
 The first user message decides a row's side, ignoring case and spacing. Greetings and few-shot turns that are common
 in a file's first 2,000 rows are skipped. `split_by` lets a column decide instead, also for validation.
+With `partly_labelled`, a key that any row with a target has is on the training side.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ UNIT_COLUMN = "__unit__"
 IN_OTHER_UNIT = "duplicate of a prompt in another split"
 SAMPLE_ROWS = 2000
 """The first prompts of a dataset, which show its common messages. Appended rows then move no prompt."""
+_LABELLED = "\0labelled"
+"""The key of all rows that `partly_labelled` keeps for training. Its hash is 0."""
 _COMMON_FRACTION, _FEWEST, _MOST = 0.05, 4, 20
 """A message is common if this fraction of the conversations continues after it, within these bounds on their number."""
 
@@ -37,9 +40,22 @@ class SplitKeys:
 
     def __init__(self, rule: SplitRule, samples: Callable[[], Iterable[Iterable[Prompt | Failure]]]) -> None:
         self._rule, self._samples = rule, samples
+        self._labelled: IdSet | None = None
+
+    def keep_labelled(self) -> None:
+        """Read all rows, and put those with a target on the training side, each with the other rows of its key."""
+        self._labelled = IdSet()
+        for rows in self._samples():
+            for row in rows:
+                if isinstance(row, Prompt) and row.target:
+                    self._labelled.add(_digest(self._own_key(row)))
 
     def key(self, row: Prompt) -> str:
         """Rows with one key stay together."""
+        key = self._own_key(row)
+        return _LABELLED if self._labelled is not None and _digest(key) in self._labelled else key
+
+    def _own_key(self, row: Prompt) -> str:
         unit = unit_of(row)
         if unit is not None:
             return unit
@@ -97,7 +113,7 @@ def in_range(hash_range: tuple[float, float], key: str) -> bool:
 
 def position_of(key: str) -> float:
     """A key's hash, in [0, 1)."""
-    return int(_digest(key)[:12], 16) / 16**12
+    return 0.0 if key == _LABELLED else int(_digest(key)[:12], 16) / 16**12
 
 
 def unit_of(row: Prompt) -> str | None:

@@ -61,6 +61,8 @@ class PromptSource(Options):
         target_list: what is trained of a list in `target_column`: its "first" item, since the others are
             alternatives, or "all" of it as JSON.
         require_target: skip and count the rows whose `target_column` is empty, as in a partly labelled sheet.
+        partly_labelled: the targets are scarce, so every split holds out only prompts without a target. The rows with a
+            target, and those that must stay with them, get the hash 0. A file may then also lack `target_column`.
         detect_columns: give columns a role by their usual names, such as `system` or `tools`. With false, only the
             template and the named columns reach the model.
         guess_pairs: read columns such as `good` and `bad` as a pair, instead of failing with a proposal for
@@ -111,6 +113,7 @@ class PromptSource(Options):
     target_column: str | None = None
     target_list: Literal["first", "all"] = "first"
     require_target: bool = False
+    partly_labelled: bool = False
     detect_columns: bool = True
     guess_pairs: bool = False
     encoding: str | None = None
@@ -148,6 +151,8 @@ class PromptSource(Options):
         settings: dict[str, Any] = {}
         if train.split_rule == "exact":
             settings["split_rule"] = train.split_rule
+        if train.partly_labelled:
+            settings["partly_labelled"] = True
         if self.split_by is None and train.split_by is not None:
             settings["split_by"] = train.split_by
         return self.model_copy(update=settings)

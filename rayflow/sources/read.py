@@ -34,7 +34,7 @@ from rayflow.sources.columns.resolution import Resolutions
 from rayflow.sources.columns.winners import is_good
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
-from rayflow.sources.files.locate import read_rows, task_name
+from rayflow.sources.files.locate import read_rows, source_digest, task_name
 from rayflow.sources.holdout import IN_OTHER_UNIT, Split, SplitKeys, in_range
 from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.metadata import json_value
@@ -56,6 +56,8 @@ DROPPED = frozenset(
     | {UNANSWERED, UNLABELLED, OTHER_CHECKS, UNFIT, IN_OTHER_UNIT, *given.SKIPPED}
 )
 """Reasons of rows that were left out on purpose: counted, but not as failed."""
+_labelled_keys: dict[tuple[str, str], SplitKeys] = {}
+"""Of partly labelled sources, by settings and content. They take a pass over the file, which all splits share."""
 Rewrite = Callable[[Prompt], Prompt | Failure]
 Check = Callable[[Prompt], Failure | None]
 """Gives the reason to drop a row; None keeps the row."""
@@ -167,6 +169,8 @@ def _records(
     with ExitStack() as stack:
         before: list[Check] = []
         after: list[Check] = []
+        if source.require_target and not source.mix and "target" not in source.paths:
+            before.append(_unlabelled)  # the reader checks a named column
         if source.without:
             benchmarks = Benchmarks(_questions(source))
             after.append(partial(_in_benchmark, benchmarks))
@@ -209,9 +213,18 @@ def split_keys(source: PromptSource) -> SplitKeys:
     def samples() -> Iterator[Iterator[Prompt | Failure]]:
         for part in datasets_of(source):
             whole = part.model_copy(update={"limit": None, "assistant_turns": "last"})
+            if source.partly_labelled:  # the warm-up and the other rounds must find the same common messages
+                whole = whole.model_copy(update={"require_target": False})
             yield (row for _, row in RowReader(whole, prompts_only=True))
 
-    return SplitKeys(source.split_rule, samples)
+    keys = SplitKeys(source.split_rule, samples)
+    if not source.partly_labelled:
+        return keys
+    name = source.model_dump_json(exclude={"hash_range", "limit", "require_target"}), source_digest(source)
+    if name not in _labelled_keys:
+        keys.keep_labelled()
+        _labelled_keys[name] = keys
+    return _labelled_keys[name]
 
 
 def deduplicator(source: PromptSource, options: DedupOptions) -> Deduplicator:
@@ -243,6 +256,7 @@ def _parts(source: PromptSource) -> list[PromptSource]:
             target_column=part.target_column or source.target_column,
             target_list="all" if source.target_list == "all" else part.target_list,
             require_target=part.require_target or source.require_target,
+            partly_labelled=part.partly_labelled or source.partly_labelled,
             detect_columns=part.detect_columns and source.detect_columns,
             guess_pairs=part.guess_pairs or source.guess_pairs,
             reward_column=source.reward_column if part.reward_column is None else part.reward_column,
@@ -377,6 +391,10 @@ def _filtered(row: Prompt | Failure, checks: Sequence[Check]) -> Prompt | Failur
             if failure is not None:
                 return failure
     return row
+
+
+def _unlabelled(row: Prompt) -> Failure | None:
+    return None if row.target else Failure(prompt_id=row.prompt_id, reason=UNLABELLED, detail="has no target")
 
 
 def _in_benchmark(benchmarks: Benchmarks, row: Prompt) -> Failure | None:

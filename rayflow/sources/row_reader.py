@@ -56,7 +56,7 @@ from rayflow.sources.layouts.turns import is_of_turns, preference_of_turns
 from rayflow.sources.metadata import checks_of, json_text, metadata_of
 from rayflow.sources.options import PromptSource
 from rayflow.sources.plain_rows import PlainRows
-from rayflow.sources.prompt_template import cell, cell_value, read_templated, written_target
+from rayflow.sources.prompt_template import cell, read_templated, written_target
 from rayflow.sources.published import GYM_REQUEST, gym_request, read_published
 from rayflow.sources.tool_conversations import uses_tools, without_nulls
 from rayflow.storage.artifact import fingerprint
@@ -252,13 +252,15 @@ class RowReader:
         )
 
     def _target(self, row: dict[str, Any]) -> str:
-        target = cell_value(self._named.paths["target"], row)
+        target = value_at(row, self._named.paths["target"])
+        if target is MISSING:  # JSON may omit the key of a row without an answer
+            return ""
         return written_target(target, self._source.target_list == "all", self._is_columnar)
 
     def _check_labelled(self, row: dict[str, Any]) -> None:
         if not self._source.require_target or (path := self._named.paths.get("target")) is None:
             return
-        text = "" if value_at(row, path) is MISSING else self._target(row).strip()
+        text = self._target(row).strip()
         if not text or (text == "[]" and self._source.target_list == "first"):
             raise RowError(UNLABELLED, f"'{path}' is empty")
 

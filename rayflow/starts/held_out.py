@@ -26,6 +26,8 @@ def evaluation_fraction(source: PromptSource, num_rows: int, num_labels: int) ->
     fractions = [1 - position_of(keys.key(row)) for row in read(source, Prompt) if isinstance(row, Prompt)]
     total = len(fractions)
     wanted = max(1, round(min(max(total / 10, _FEWEST, _PER_LABEL * num_labels), _MOST, total / 5)))
+    if source.partly_labelled:  # only rows without an answer are held out, and the rounds need some too
+        wanted = max(1, min(wanted, sum(each < 1 for each in fractions) // 3))
     last = max(heapq.nsmallest(wanted, fractions), default=1.0)
     following = min((each for each in fractions if each > last), default=last)
     rounded = (math.ceil(last * 10**digits) / 10**digits for digits in range(2, 12))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import re
 from pathlib import Path
 from typing import Any
@@ -13,11 +14,15 @@ from jinja2 import Environment, StrictUndefined
 from rayflow.config.reference.json_schema import json_schema_text
 from rayflow.config.yaml_reader import parse_yaml
 from rayflow.errors import ConfigError
+from rayflow.models.resolve import check_model_folder
+from rayflow.results.run_models import model_named
 from rayflow.runtime.native_libs import is_installed
+from rayflow.starts.function import OwnReward, own_reward
 from rayflow.starts.night import night_values
 from rayflow.starts.table import Fit, Table, fitted
 from rayflow.storage.bundled import provided
 from rayflow.storage.files import writing
+from rayflow.training.memory import model_size
 
 PROJECT, NIGHT = "run.yaml", "night.yaml"
 SCHEMA = "rayflow.schema.json"
@@ -30,6 +35,8 @@ _SHIPPED = {
 }
 """Starts that take their model, prompts and reward from a shipped job."""
 _WITH_FUNCTION = ("function", "ensemble")
+_EXAMPLE_COLUMN = "keyword"
+"""The column that the example in `reward.py.txt` reads. A table without it gets another example."""
 _PROMPTS_OF = {"ensemble": "function", "chain": "math"}
 """Starts that use the sample prompts of another start."""
 _ALIASES = {"rule": "function", "rubric": "judge"}
@@ -53,9 +60,13 @@ _ABOUT_SAMPLES = """\
 
 
 def write_project(
-    folder: Path, reward: str | None = "sentiment", table: Table | None = None
+    folder: Path, reward: str | None = "sentiment", table: Table | None = None, model: str | None = None
 ) -> tuple[list[str], list[str]]:
     """Write a commented configuration and its JSON Schema, with sample prompts or for the user's table.
+
+    Args:
+        reward: a start, or the user's own as "module:function". None lets the table's answers decide.
+        model: None takes one that fits a laptop.
 
     Returns:
         The files' names, and what to tell the user about the table.
@@ -65,9 +76,15 @@ def write_project(
     """
     name = re.sub(r"[^\w.-]+", "-", folder.absolute().name, flags=re.ASCII).strip("-._") or "mine"
     reward = reward and _ALIASES.get(reward, reward)
-    fit = None if table is None else fitted(table, reward, folder)
-    has_gpu = is_installed("vllm")  # the build for GPUs
-    files = _from_templates(reward or (None if fit and fit.feedback else "exact"), name, fit, has_gpu)
+    own = own_reward(reward, folder) if reward and ":" in reward else None
+    reward = "function" if own else reward
+    fit = None if table is None else fitted(table, reward, folder, own.required if own else ())
+    if reward == "function" and not own and fit is not None and _EXAMPLE_COLUMN not in fit.columns:
+        own = OwnReward({"kind": "function", "function": "reward:score"})
+        own.files["reward.py"] = _template("table_reward.py.txt")
+        own.told.append("reward.py has only an example. Write your reward there.")
+    reward = reward or (None if fit and fit.feedback else "exact")
+    files = _from_templates(reward, own, fit, {"name": name, **_model_values(model, folder)})
     if fit is not None:
         files = {name: text for name, text in files.items() if name not in (_TRAIN, _EVALUATION)}
     files[PROJECT] = _HEADING + ("" if table else _ABOUT_SAMPLES) + "\n" + files[PROJECT]
@@ -75,13 +92,28 @@ def write_project(
     if there:
         raise ConfigError(f"{folder / there[0]} already exists. Name another directory, or move the file.")
     if not (folder / NIGHT).exists():
-        files[NIGHT] = _rendered(NIGHT, **night_values(parse_yaml(files[PROJECT])))
+        files[NIGHT] = _rendered(NIGHT, **night_values(parse_yaml(files[PROJECT]), table is not None))
     files[SCHEMA] = json_schema_text()  # generated, so an earlier one is replaced
     with writing(folder):
         folder.mkdir(parents=True, exist_ok=True)
         for name, content in files.items():
             (folder / name).write_text(content, encoding="utf-8")
-    return list(files), fit.told if fit else []
+    return list(files), [*(fit.told if fit else ()), *(own.told if own else ())]
+
+
+def _model_values(model: str | None, folder: Path) -> dict[str, Any]:
+    """The template's variables for the user's model.
+
+    Raises:
+        ModelError, ArtifactError: there is no such model.
+    """
+    if model is None:
+        return {"is_own_model": False, "size": None}
+    check_model_folder(weights := model_named(model))
+    size = model_size(weights)
+    if os.path.exists(model) and not os.path.isabs(model):
+        model = os.path.relpath(model, folder)
+    return {"is_own_model": True, "model": model, "size": size and size.parameters}
 
 
 def _yaml(value: Any) -> str:
@@ -110,7 +142,9 @@ def _sample_prompts(job: dict[str, Any]) -> tuple[dict[str, Any], dict[str, str]
     return own, {target: _bundled(source) for source, target in targets.items()}
 
 
-def _from_templates(reward: str | None, name: str, fit: Fit | None, has_gpu: bool) -> dict[str, str]:
+def _from_templates(
+    reward: str | None, own: OwnReward | None, fit: Fit | None, values: dict[str, Any]
+) -> dict[str, str]:
     # The prompts of the sentiment job suit any reward that reads no column.
     job = parse_yaml(_bundled(f"jobs/configs/{_SHIPPED.get(reward or '', 'sentiment.yaml')}"))
     prompts, files = _sample_prompts(job)
@@ -118,7 +152,10 @@ def _from_templates(reward: str | None, name: str, fit: Fit | None, has_gpu: boo
     if rows.exists():
         lines = rows.read_text(encoding="utf-8").splitlines(keepends=True)
         files |= {_TRAIN: "".join(lines[:-2]), _EVALUATION: "".join(lines[-2:])}
-    if reward in _WITH_FUNCTION:
+    block = reward and _reward_block(reward)
+    if own is not None:
+        files, block = files | own.files, f"reward: {_yaml(own.block)}\n"
+    elif reward in _WITH_FUNCTION:
         files["reward.py"] = _template("reward.py.txt")
     max_tokens = 1024 if reward in _LONG else 48 if reward == "sentiment" else 192
     if fit is None and reward in _SHIPPED:
@@ -127,14 +164,13 @@ def _from_templates(reward: str | None, name: str, fit: Fit | None, has_gpu: boo
         max_tokens = min(fit.max_tokens, _MOST_TOKENS)
     text = _rendered(
         PROJECT,
-        name=name,
+        **{"model": job["model"]} | values,
         fit=fit,
-        model=job["model"],
         prompts=prompts,
         score_cpus=1 if reward == "judge" else 0.25,
-        reward=reward and _reward_block(reward),
+        reward=block,
         max_tokens=max_tokens,
-        pools=_GPU_POOLS if has_gpu else {"train": {"num_workers": 1}},
+        pools=_GPU_POOLS if is_installed("vllm") else {"train": {"num_workers": 1}},  # the build for GPUs
     )
     return files | {PROJECT: text}
 

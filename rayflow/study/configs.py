@@ -14,6 +14,7 @@ from rayflow.config.study import StudyConfig
 from rayflow.errors import ConfigError
 from rayflow.plans.evaluation import build_evaluation_plan
 from rayflow.plans.reward import build_reward_plan
+from rayflow.results.run_models import with_run_models
 from rayflow.results.stored_config import kept_defaults
 from rayflow.storage.paths import Place
 
@@ -171,7 +172,7 @@ class Study:
             settings.append(as_override("policy", config.model))  # replaced by the row's, when that exists
             settings.append("baseline=sft")
         given = [text.removeprefix(f"{part}.") for text in self.overrides if text.startswith(f"{part}.")]
-        return load_config(self._path(part), settings + given, schema)
+        return with_run_models(load_config(self._path(part), settings + given, schema))
 
     def _setting(self, row: str, path: str) -> Any:
         """What a row has at a dotted path."""
@@ -226,7 +227,7 @@ def load_study(path: Place, overrides: list[str]) -> Study:
     parts = tuple(f"{name}." for name in ("preferences", "proxy", "run", "evaluation"))
     own = [text for text in overrides if not text.startswith(parts)]
     study = Study(
-        load_config(path, own, StudyConfig),
+        with_run_models(load_config(path, own, StudyConfig)),
         path.absolute().parent,
         tuple(text for text in overrides if text.startswith(parts)),
     )

@@ -40,6 +40,7 @@ from rayflow.report.page import SUMMARY
 from rayflow.report.rounds import write_rounds_report
 from rayflow.results.held_out_reading import is_of_table, with_policy_reading, with_training_reading
 from rayflow.results.result import result_run, source_note
+from rayflow.results.run_models import with_run_models
 from rayflow.results.stored_config import begun_configs, keep_defaults
 from rayflow.rounds.configs import checked_rounds
 from rayflow.rounds.history import read_history
@@ -78,7 +79,7 @@ def run(
     with announced_job(config, dry_run) as announcement:
         if not dry_run:
             ask_cluster(config.compute)
-        config = _checked_settings(config)
+        config = _checked_settings(with_run_models(config))
         if config.rounds.num == 1:
             config = with_executor(config, lambda each: _steps(_plan_of_run(each), command))
             plan = _plan_of_run(config)
@@ -151,7 +152,7 @@ def run_other(
     with announced_job(config, dry_run) as announcement:
         if not dry_run:
             ask_cluster(config.compute)
-        config = keep_defaults(config)
+        config = keep_defaults(with_run_models(config))
         plan = kind_of(config).plan(
             with_policy_reading(config) if isinstance(config, EvaluateConfig) else config
         )

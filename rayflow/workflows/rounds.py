@@ -12,6 +12,7 @@ from rayflow.endpoints.options import endpoints_in
 from rayflow.errors import (
     BudgetError,
     BusyError,
+    ConfigError,
     DivergedError,
     NothingToLearnError,
     RayflowError,
@@ -19,7 +20,7 @@ from rayflow.errors import (
 )
 from rayflow.pipeline.checks.capacity_table import disk_warning
 from rayflow.pipeline.checks.data import data_warnings
-from rayflow.pipeline.checks.dry_run import first_round_note, unchecked_findings
+from rayflow.pipeline.checks.dry_run import first_round_note, plan_findings, unchecked_findings
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.spend import spending_summary
 from rayflow.pipeline.command import Command, describe_dry_run, describe_start
@@ -45,17 +46,27 @@ from rayflow.rounds.renewal import stamp_of
 from rayflow.rounds.weights import delete_unused, finish_scaling, has_lost_model, scale_back
 from rayflow.training.search import DIVERGED
 
+_OF_SAMPLES = ("sample", "score", "select")
+"""The parts that a warm-up lacks. `until` such a part runs the warm-up, and the next round up to that part."""
+_WARM_UP = (
+    "Round 1 is the warm-up: SFT on the prompts that have a target. The later rounds learn from the reward."
+)
+
 
 def run_rounds(config: RunConfig, command: Command) -> None:
     """Check all rounds, and run them. The command's `only` and `until` apply to the next unfinished round."""
     config = with_executor(config, lambda each: _steps(JobDir(each).checked_plans()))
     job = JobDir(config, command.force)
     first, *later = plans = job.checked_plans()
-    wanted = command.stages(first)
-    first.dependents(command.force)  # refuses an unknown stage
+    sampled = plans[config.rounds.first_sampled - 1]
+    wanted = command.stages(sampled)
+    if sampled is not first:
+        wanted = None if (command.only or command.until) in _OF_SAMPLES else command.stages(first)
+    sampled.dependents(name for name in command.force if name not in first.stages)  # refuses an unknown stage
     looked = [] if command.dry_run else preflight(first)
     for plan in later:
-        preflight(plan)
+        found = preflight(plan)
+        looked += found if plan is sampled else []
     steps = _steps(plans)
     with runners(config, steps, command.dry_run) as runner:
         if command.dry_run:
@@ -195,8 +206,18 @@ class RoundLoop:
 
     @contextmanager
     def _next_round(self) -> Iterator[_Round]:
+        history = self.job.history
+        is_warm_up = history.is_warm_up(len(history.results) + 1)
+        if is_warm_up and self.only in _OF_SAMPLES:
+            raise ConfigError(
+                f"The warm-up is not finished, and has no part '{self.only}'. Use --until {self.only}."
+            )
         plan = self.job.begin_round()
-        part = stages_of_parts(plan, self.only, self.until)
+        part = (
+            None if is_warm_up and self.until in _OF_SAMPLES else stages_of_parts(plan, self.only, self.until)
+        )
+        if is_warm_up and plan.left():
+            inform(_WARM_UP)
         # A stored round that is only judged again is not the next unfinished one.
         is_last = part is not None and bool(plan.left())
         with stopwatch(plan.config.root / SECONDS) as seconds:
@@ -301,11 +322,17 @@ def _describe_dry_run(
 ) -> None:
     first, *later = plans
     inform(first_round_note(job.config.rounds.num))
+    inform(_WARM_UP if job.history.has_warm_up else "")
+    command = replace(command, force=[name for name in command.force if name in first.stages])
     # If the first round is redone, the later rounds start again anyway.
     if not job.history.is_auto and not check_code(first, command.force).redo:
         for plan in later:
             warn(check_code(plan).message)
     describe_dry_run(job.plan(1, evaluated=True) if job.history.rounds else first, command, wanted)
+    if (
+        job.history.has_warm_up and len(job.history.rounds) < 2
+    ):  # a begun round has another model than this plan
+        emit_all(plan_findings(later[0]))
     _describe_whole_job(job, plans, with_estimate=True)
     emit_all(unchecked_findings(first))
 

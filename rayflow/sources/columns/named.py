@@ -93,6 +93,8 @@ class NamedColumns:
             DataError: no row has a named column.
         """
         unmatched = {path: f"the {role} column" for role, path in self.paths.items()}
+        if self._source.partly_labelled and "target" in self.paths:
+            del unmatched[self.paths["target"]]
         if self._source.split_by is not None:
             unmatched[self._source.split_by] = "split_by"
         if not unmatched:

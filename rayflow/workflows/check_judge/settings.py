@@ -13,6 +13,7 @@ from rayflow.config.load import as_settings, load_options, schema_of
 from rayflow.core.options import Options, RewardOptions
 from rayflow.endpoints.options import Budget
 from rayflow.errors import ConfigError
+from rayflow.results.run_models import with_run_models
 from rayflow.results.stored_config import config_of
 from rayflow.storage.paths import Place
 from rayflow.workflows.try_reward.subject import reward_block
@@ -80,7 +81,7 @@ def load_settings(
         )
     elif reward:
         first = [f"reward={reward_block(reward)}"]
-    return load_options(given, [*first, *overrides], CheckSettings, "The settings")
+    return with_run_models(load_options(given, [*first, *overrides], CheckSettings, "The settings"))
 
 
 def _of_job(place: Place, name: str | None, pairwise: bool) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.pipeline.stages.role import Role
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.score import ScoreStage
+from rayflow.results.run_models import with_run_models
 from rayflow.results.stored_config import keep_defaults
 from rayflow.storage.paths import Place
 from rayflow.workflows import job
@@ -29,7 +30,7 @@ def run_generation(
     with job.announced_job(config, dry_run) as announcement:
         if not dry_run:
             ask_cluster(config.compute)
-        plan = build_generation_plan(keep_defaults(config))
+        plan = build_generation_plan(keep_defaults(with_run_models(config)))
         announcement.describe = job.carry_out(
             plan, Command(force, dry_run, retry_failed=retry_failed), _finish
         )

@@ -69,6 +69,9 @@ def rounds_config(
 ) -> RunConfig:
     """The job of rounds on a version's prompts. Every round samples from its own starting model."""
     rows = todo_source(folder.groups(version, selection) / "data")
+    # Under `auto`, the rounds need validation prompts also in a night whose rows all have a target.
+    if config.prompts.train.partly_labelled and config.rounds.warm_up and config.rounds.num != "auto":
+        rows["partly_labelled"] = True
     return _run_in(folder.trained / f"version-{version}", config, {"prompts.train": rows}, "score")
 
 

@@ -12,6 +12,7 @@ from rayflow.config.load import load_options, schema_of
 from rayflow.core.options import KindOptions, MemberOptions, Options
 from rayflow.core.registry import load_object
 from rayflow.errors import ConfigError
+from rayflow.results.run_models import with_run_models
 from rayflow.results.stored_config import config_of
 from rayflow.storage.paths import as_place
 
@@ -43,9 +44,11 @@ def load_subject(path: str, reward: str | None, overrides: Sequence[str]) -> Sub
     if place.suffix not in (".yaml", ".yml") and not (place.is_dir() and stored.exists()):
         if not any(each.startswith(("reward", "@")) for each in settings):
             raise ConfigError(f"{path} is read as data: name the reward too, such as --reward math.")
-        given = load_options({"data": {"path": path}}, settings, _FileSettings, "The settings")
+        given = with_run_models(
+            load_options({"data": {"path": path}}, settings, _FileSettings, "The settings")
+        )
         return Subject(given.reward, given.data)
-    config = config_of(place, settings, schema_of(stored if place.is_dir() else place))
+    config = with_run_models(config_of(place, settings, schema_of(stored if place.is_dir() else place)))
     if isinstance(config, EvaluateConfig) and config.rewards and config.prompts is not None:
         return Subject(next(iter(config.rewards.values())), config.prompts)
     if not isinstance(config, RunConfig) or config.reward is None:

@@ -17,6 +17,7 @@ from rayflow.core.verdict_rules import NO_HARM, Rule
 from rayflow.losses.base import needs
 from rayflow.pipeline.stages.set_aside import num_set_aside
 from rayflow.results.rated_models import raters_objection
+from rayflow.rounds.configs import for_endpoints
 from rayflow.storage.artifact import fingerprint
 from rayflow.training.options import ChoiceOptions
 from rayflow.training.search import rate_text
@@ -24,7 +25,7 @@ from rayflow.training.tuning import next_target, next_tuning
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.history import ModelResult
 from rayflow.workflows.refresh.model.gate import read_models
-from rayflow.workflows.refresh.model.replay import TrainingRows, ids_by_version, new_and_replayed
+from rayflow.workflows.refresh.model.replay import TrainingRows, has_targets, ids_by_version, new_and_replayed
 from rayflow.workflows.refresh.model.serving import INITIAL, Pointer, is_new_base
 from rayflow.workflows.refresh.retention import NUM_CONTINUED, is_run_gone
 from rayflow.workflows.refresh.table.delta import PreferenceTable
@@ -73,12 +74,13 @@ def plan_training(
         first_day = str(date.fromisoformat(folder.record(version).date) - timedelta(days=options.days - 1))
     needs_pairs = needs(build("loss", config.train.loss)).unit == "pairs"
     is_removed = folder.record(version).removed is not None  # an old day can be refreshed again
-    ids = {} if is_removed else ids_by_version(PreferenceTable(folder.table), version, needs_pairs, first_day)
+    table, has_warm_up = PreferenceTable(folder.table), config.rounds.warm_up is not None
+    ids = {} if is_removed else ids_by_version(table, version, needs_pairs, first_day, has_warm_up)
     usable = frozenset(key for keys in ids.values() for key in keys)
     rows = TrainingRows(usable if first_day else None, tuple(sorted(ids)), len(usable))
     plan = TrainingPlan(config, rows, fingerprint({"train": config.train.identity(), "model": config.model}))
     if options is None or promote is None or pointer is None:
-        return plan
+        return _with_due_warm_up(plan, table, version, ids)
 
     models = [each.result for each in read_models(folder) if each.result.version < version]
     num_held_back = sum(each.version > pointer.version for each in models)
@@ -88,16 +90,33 @@ def plan_training(
     if options.accumulate and promote.start_from == "service":
         plan = replace(plan, continued=model_to_continue(folder, version, pointer, models, plan.settings))
     if options.rows == "new" and promote.start_from == "service":
+        ids = _with_initial_version(ids, folder)
         rows = new_and_replayed(
-            _with_initial_version(ids, folder),
+            ids,
             learned_versions(pointer, models, plan.continued),
             models[-1].version if models else 0,
             backlog=max(options.backlog, promote.stalled_after) if is_stalled else options.backlog,
             replay=options.replay,
             seed=config.seed + version,
         )
-    plan = replace(plan, rows=rows)
+    plan = _with_due_warm_up(replace(plan, rows=rows), table, version, ids)
     return _tuned(plan, models, version, is_stalled) if rows.total else plan
+
+
+def _with_due_warm_up(
+    plan: TrainingPlan, table: PreferenceTable, version: int, ids: dict[int, list[str]]
+) -> TrainingPlan:
+    """A night without a new target has no warm-up, and so one round less."""
+    config, rounds = plan.config, plan.config.rounds
+    if rounds.warm_up is None:
+        return plan
+    if has_targets(table, version, [key for each in plan.rows.versions for key in ids[each]]):
+        return plan
+    num = rounds.num if rounds.num == "auto" else rounds.num - 1
+    rounds = rounds.model_copy(update={"warm_up": None, "num": num, "overrides": rounds.overrides[1:]})
+    budget = for_endpoints(config.budget) if num == 1 else config.budget
+    config = config.model_copy(update={"rounds": rounds, "budget": budget})
+    return replace(plan, config=config, notes=("No new row has a target, so there is no warm-up.",))
 
 
 def _with_initial_version(ids: dict[int, list[str]], folder: RefreshFolder) -> dict[int, list[str]]:
@@ -179,7 +198,7 @@ def _tuned(plan: TrainingPlan, models: Sequence[ModelResult], version: int, is_s
     min_weight = train.stay_close or (options.stay_close if max_drift else 0.0)
     tuning = next_tuning(last, plan.rows.total, min_weight, max_drift)
     update: dict[str, Any] = {}
-    notes = [tuning.reason]
+    notes = [*plan.notes, tuning.reason]
     if train.learning_rate == "auto" and train.choose is not None:
         can_validate = config.prompts.validation or num_set_aside(plan.rows.total) >= MIN_VALIDATION_PROMPTS
         rate = None if is_stalled else tuning.learning_rate

@@ -41,10 +41,16 @@ class TrainingRows:
 
 
 def ids_by_version(
-    table: PreferenceTable, version: int, needs_pairs: bool, first_day: str | None = None
+    table: PreferenceTable,
+    version: int,
+    needs_pairs: bool,
+    first_day: str | None = None,
+    has_warm_up: bool = False,
 ) -> dict[int, list[str]]:
-    """The prompts that a loss can learn from, by the version that computed them."""
+    """The prompts that a loss or the warm-up can learn from, by the version that computed them."""
     usable = pc.list_value_length(pc.field("pairs" if needs_pairs else "accepted")) > 0
+    if has_warm_up:
+        usable |= _has_target()
     if first_day is not None:
         usable &= pc.field("date") >= first_day
     versions, ids = table.versions_by_attempt(), defaultdict(list)
@@ -52,6 +58,18 @@ def ids_by_version(
         for row in batch.to_pylist():
             ids[versions[row["attempt"]]].append(row["prompt_id"])
     return dict(ids)
+
+
+def has_targets(table: PreferenceTable, version: int, ids: Collection[str]) -> bool:
+    """Whether any of these prompts has a target."""
+    if not ids:
+        return False
+    wanted = _has_target() & pc.field("prompt_id").isin(sorted(ids))
+    return any(batch.num_rows for batch in table.batches(version, ["prompt_id"], wanted))
+
+
+def _has_target() -> pc.Expression:
+    return pc.field("target").is_valid() & (pc.field("target") != "")
 
 
 def new_and_replayed(

@@ -9,13 +9,15 @@ from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.plans.evaluation import result_model
 from rayflow.results.result import keeps_start, objection_to, refuse_unearned_run, result_note, result_run
+from rayflow.results.run_models import with_run_models
 from rayflow.results.stored_config import begun_configs
 from rayflow.storage.paths import as_place
 from rayflow.workflows.refresh.folder import RefreshFolder
 
 
 def with_trained_model(config: RefreshConfig, warn: Callable[[str], None]) -> RefreshConfig:
-    """The configuration with the run's model in place of the run."""
+    """The configuration with the run's model in place of the run. Only the first night asks whether it is better."""
+    config = with_run_models(config, but=["model"])
     place = as_place(resolve_model(config.model)).absolute()
     if not begun_configs(place):
         if "/" in config.model and place.parent == config.root.parent and not place.exists():

@@ -173,6 +173,11 @@ class Training:
         }
         rate = verdict.learning_rate or min(trained)
         judged = verdict if verdict.learning_rate else trained[rate]
+        drift = trained[rate].drift if trained else result.drift
+        if run.source == "targets" and (history := read_history(self.config.root)):
+            # The next night's rounds may begin at this rate, and a warm-up's would be far too high for them.
+            sampled = history.results.get(2)
+            rate = (sampled and sampled.learning_rate) or rate
         sampling = Attempt(self._folder.attempts / self._folder.record(self._version).attempt).run
         training = TrainingResult(
             num_rows=rows.total,
@@ -183,7 +188,7 @@ class Training:
             learning_rate=rate,
             target_kl=run.train.target_kl if run.train.is_adaptive else None,
             stay_close=run.train.stay_close,
-            drift=trained[rate].drift if trained else result.drift,
+            drift=drift,
             failed=failed_checks(verdict, judged, options) if options and result.reasons else [],
             base=resolve_model(self.plan.config.model),
             served=self._pointer.version if self._pointer else None,
