@@ -43,7 +43,7 @@ _CONDITIONS = (
 )
 _DATABASE, _NUM_ORDERS = "shop.db", 2000
 # Each file's number of questions, and how many of them have a query.
-_FILES = {"questions.csv": (600, 30), "test.csv": (100, 0), "days/2026-11-16.csv": (120, 20)}
+_FILES = {"questions.csv": (600, 30), "test.csv": (100, 0)}
 
 
 def _questions(database: sqlite3.Connection, rng: random.Random) -> Iterator[tuple[str, str, str]]:
@@ -67,7 +67,6 @@ def main() -> None:
     """The files are the same in every call."""
     if existing := [name for name in (_DATABASE, *_FILES) if Path(name).exists()]:
         raise SystemExit(f"{existing[0]} already exists. Run this command in an empty directory.")
-    Path("days").mkdir(exist_ok=True)
     rng = random.Random(0)
     with closing(sqlite3.connect(_DATABASE)) as database:
         database.execute("CREATE TABLE orders (customer TEXT, product TEXT, city TEXT, year INT, price INT)")

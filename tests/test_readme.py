@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import json
 import re
 import runpy
@@ -14,6 +15,7 @@ import typer
 import yaml
 from typer.testing import CliRunner
 
+from rayflow import demo_orders
 from rayflow.cli.app import app
 from rayflow.config import PromptSource, RunConfig, load_config
 from rayflow.core.registry import FAMILIES
@@ -29,8 +31,8 @@ from tests.rewards.test_http import ok, serve  # noqa: F401
 from tests.test_whole import finished_run, small_settings
 
 PROMPTS = """\
-{"question": "Summarise: the council met on Tuesday and ...", "target": "The council met."}
-{"messages": [{"role": "user", "content": "Write a short review of a rainy holiday."}]}
+{"question": "Summarise: the council met on Tuesday and ...", "target": "council"}
+{"messages": [{"role": "user", "content": "Write a short review of a rainy holiday."}], "target": "rainy"}
 """
 
 
@@ -54,7 +56,7 @@ def test_own_prompts_model_reward_and_loss_run_as_shown(
     prompts = plugins / "prompts.jsonl"
     prompts.write_text(PROMPTS)
     settings = small_settings(plugins, prompts, tiny_model)
-    settings["reward"] = yaml.safe_load(block("yaml", "mine:title"))["reward"]
+    settings["reward"] = yaml.safe_load(block("yaml", "my_rewards:mentions_target"))["reward"]
     for name, shown in yaml.safe_load(block("yaml", "squared_hinge")).items():
         settings[name] = {**settings[name], **shown}
     # The reward tells responses apart only if they use words of the prompt.
@@ -262,14 +264,16 @@ def test_settings_of_the_methods_page_are_understood(beginning: str, stages: set
     assert stages <= set(plan.stages)
 
 
-def test_the_example_reward_prefers_a_title_to_a_copy_and_to_chat(plugins: Path) -> None:
-    title = runpy.run_path(str(plugins / "mine.py"))["title"]
-    ticket = "Why has my new card not arrived yet?"
-    responses = ('Title: "Card Not Arrived"', f'Title: "{ticket}"', ticket, "I am sorry to hear that.", "")
-    assert [title(f"Write a short title.\nMessage: {ticket}", each) for each in responses] == [
-        4,
-        1.75,
-        0,
-        0,
-        0,
-    ]
+def test_the_guides_reward_accepts_only_a_query_that_finds_the_rows(
+    plugins: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(plugins)
+    demo_orders.main()
+    reward, database = runpy.run_path("mine.py")["returns_rows"], Path("shop.db").read_bytes()
+    with open("questions.csv", encoding="utf-8") as file:
+        answered = [row for row in csv.DictReader(file) if row["sql"]]
+    assert [reward(row["sql"], json.loads(row["rows"])) for row in answered] == [1] * 30
+    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) SELECT COUNT(*) FROM n"
+    wrong = ("", "I do not know.", answered[1]["sql"], endless, "DROP TABLE orders", "ATTACH 'new.db' AS new")
+    assert not any(reward(each, json.loads(answered[0]["rows"])) for each in wrong)
+    assert Path("shop.db").read_bytes() == database and not Path("new.db").exists()

@@ -34,6 +34,11 @@ def shrink(path, model, sft):
     settings["train"] |= {"learning_rate": 3e-3, "precision": "float32"}
     if settings.get("source") == "targets":
         settings["train"] |= {"num_epochs": 20} | sft  # it starts from random weights
+    elif "warm_up" in settings["rounds"]:
+        settings["sample"]["engine"] = {"kind": "tests.jobs.sql_engine:SqlEngine"}
+        settings["train"]["learning_rate"] = 1e-5
+        settings["rounds"] |= {"num": 2, "warm_up": {"num_epochs": 1}}
+        settings["compute"]["shard_size"] = 64
     else:  # the reward tells responses apart only if they use words of the tickets
         # With few words most responses would be identical, and chance would break the limit on those.
         words = "camera laptop router please tablet monitor printer keyboard headset account advice thanks"
@@ -110,12 +115,13 @@ def test_the_readmes_commands_lead_to_a_deployed_model(follow):
 
 
 @pytest.mark.long
-def test_from_a_reward_to_a_verdict(follow):
+def test_from_a_few_answers_and_a_reward_to_a_verdict(follow, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
     follow("train-on-a-reward")
-    summary = json.loads(Path("runs/titles/summary.json").read_text())
-    # The fake engine ignores the weights, so nothing can be gained.
-    assert (summary["choice"]["verdict"], summary["stop"]["reason"]) == ("no clear difference", "no_gain")
-    assert summary["selection"]["num_prompts"] == 64 and len(rows_of("titles.csv")) == 50
+    summary = json.loads(Path("runs/sql/summary.json").read_text())
+    assert (summary["choice"]["verdict"], summary["result_round"]) == ("better", 2)
+    assert summary["rounds"][0]["result"]["num_rows"] == 30 and summary["selection"]["num_prompts"] == 64
+    assert len(rows_of("queries.csv")) == 100
 
 
 @pytest.mark.long

@@ -167,7 +167,9 @@ class Night:
         migrate(folder.root)
         if (begun := folder.last_config) and (kept := kept_defaults(self._config, begun)):
             self._config = override(self._config, kept)
-        config = self._config = with_data_versions(with_trained_model(self._config, warn), None)
+        config = with_data_versions(with_trained_model(self._config, warn), None)
+        # The table step reads a test file too, to keep its prompts out of training.
+        config = self._config = with_training_reading(config)
         inform(f" {config.root}", label=f"{config.name}, {self._date}")
         folder.check()
         if not self._dry_run:
