@@ -59,6 +59,7 @@ def test_own_prompts_model_reward_and_loss_run_as_shown(
     settings["reward"] = yaml.safe_load(block("yaml", "my_rewards:mentions_target"))["reward"]
     for name, shown in yaml.safe_load(block("yaml", "squared_hinge")).items():
         settings[name] = {**settings[name], **shown}
+    settings["select"] = {"kind": "all"}  # right responses are paired with wrong ones
     # The reward tells responses apart only if they use words of the prompt.
     engine = {"kind": "fake", "words": sorted(set(re.findall("[a-z]+", PROMPTS.lower())))}
     settings["sample"] |= {"engine": engine, "max_tokens": 64}

@@ -256,6 +256,8 @@ def _lead(history: History, result: int, verdict: StoredVerdict | None, is_runni
 def _of_warm_up(history: History) -> str:
     """What the targets have taught, apart from what the reward has added."""
     result = history.results[1]
+    if result.untrained:
+        return "Round 1 was the warm-up, whose training diverged. Lower rounds.warm_up.learning_rate."
     told = f"Round 1 was the warm-up, which imitated {words.count(result.num_rows, 'answer')}"
     if not (result.is_continued or history.continues_harm):
         return f"{told}. It did harm, so the later rounds began without it."

@@ -73,6 +73,7 @@ class Fit:
         reward: None keeps the start's own.
         max_tokens: set where the run trains on the answers.
         has_warm_up: it imitates them first, and then learns from its reward.
+        has_equal_answers: the same response is right for many prompts.
         is_free_text: whether many responses can be right.
         suggested_template: for a table in which no prompt was found.
         feedback: None unless the table has pairs or ratings.
@@ -86,6 +87,7 @@ class Fit:
     reward: dict[str, Any] | None = None
     max_tokens: int | None = None
     has_warm_up: bool = False
+    has_equal_answers: bool = False
     is_free_text: bool = False
     num_labels: int = 0
     evaluation_fraction: float = 0.2
@@ -229,6 +231,7 @@ def _fit_answers(fit: Fit, column: str, answers: Answers, reward: str | None) ->
     fit.source["target_column"] = f"{column}.0" if is_list_in_text and not is_json else column
     fit.source |= {"target_list": "all"} if is_json else {}
     fit.num_rows = answers.total
+    fit.has_equal_answers = answers.is_common(answers.texts.total() - len(answers.texts))
     if not fit.has_warm_up:
         fit.reward = {"kind": kind, "column": column}
         if kind == task.reward["kind"]:

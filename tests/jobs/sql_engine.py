@@ -28,7 +28,7 @@ class SqlEngine(FakeEngine):
         asked = re.search(r"price\): (.*?[.?])", self.tokenizer.decode(prompt_token_ids))
         rng, value = random.Random(seed), self._values[asked[1]] if asked else 0
         texts = tuple(
-            f"SELECT {value if rng.random() < self._accuracy else -rng.randrange(1, 10**6)}"
+            f"SELECT {value if rng.random() < self._accuracy else -1} AS n{rng.randrange(10**6)}"
             for _ in range(sampling.num_candidates)
         )
         ids = tuple(

@@ -8,11 +8,15 @@ import pytest
 
 import rayflow
 from rayflow.config import RunConfig, load_config
+from rayflow.core.options import build
+from rayflow.core.rows import Responses
 from rayflow.errors import ConfigError, DataError, ModelError
+from rayflow.evaluation.limits import check_limits
 from rayflow.pipeline.plan import committed_stage
 from rayflow.results.stored_config import stored_config
 from rayflow.rounds.job_dir import JobDir
 from rayflow.starts.table import Fit
+from rayflow.training.options import LimitOptions
 from tests.starts.scripted import WORDS
 from tests.starts.test_table import command, prompts
 
@@ -79,6 +83,23 @@ def test_the_example_reward_reads_no_column_that_the_table_lacks():
     exec(Path("reward.py").read_text(), example)
     assert load_config("run.yaml").reward.function == "reward:score"
     assert [example["score"]("", "a", target) for target in ("a", "b", None)] == [1, 0, 1]
+
+
+@pytest.mark.parametrize("answer", ["SELECT price FROM orders WHERE id = {}", "Billing"])
+def test_responses_like_the_answers_break_no_limit_on_prompts_without_one(answer):
+    rows = ({"note": word, "gold": answer.format(n) if n < 20 else None} for n, word in enumerate(WORDS[:60]))
+    Path("table.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    command("init", *TABLE, *OWN)
+    config = load_config("run.yaml")
+
+    def said(n, text):
+        fields = {"prompt_id": str(n), "prompt": WORDS[n], "messages": (), "target": None}
+        return Responses(**fields, responses=(text,), finish_reasons=("stop",))
+
+    pairs = [(said(n, answer.format(n)), said(n, " ".join(WORDS[n : n + 7]))) for n in range(20, 60)]
+    rewards = [build("reward", config.reward)]
+    assert check_limits(LimitOptions(), pairs, None, rewards).broken
+    assert not check_limits(config.limits, pairs, None, rewards).broken
 
 
 def test_a_larger_model_gets_a_lower_rate():
