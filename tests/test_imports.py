@@ -89,6 +89,7 @@ MAY_PRINT = {
     "submission",
     "schedule",
     "notifications",
+    "demo_orders",
     "demo_tickets",
 }
 # The only way from a worker to the terminal, which has no listeners there; and a program that answers on its output.
