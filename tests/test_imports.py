@@ -26,7 +26,7 @@ LAYERS: tuple[set[str], ...] = (
     {"storage"},
     {"notifications"},
     {"models"},
-    {"demo_model", "demo_tickets"},
+    {"demo_model", "demo_orders", "demo_tickets"},
     {"endpoints"},
     {"engines"},
     {"environments"},
@@ -90,6 +90,7 @@ MAY_PRINT = {
     "submission",
     "schedule",
     "notifications",
+    "demo_orders",
     "demo_tickets",
 }
 # The only way from a worker to the terminal, which has no listeners there; and a program that answers on its output.
