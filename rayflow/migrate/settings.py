@@ -54,6 +54,7 @@ ADDED: Table = {
     "NodeOptions": {"gpu": None, "memory_gib": None},
     "PromptOptions": {"train_range": None, "train_size": None, "evaluation_fraction": None},
     "RoundOptions": {
+        "warm_up": None,
         "patience": 4,
         "on_harm": "discard",
         "on_reward_change": "stop",
@@ -112,6 +113,7 @@ ADDED: Table = {
         "target_column": None,
         "target_list": "first",
         "require_target": False,
+        "partly_labelled": False,
         "detect_columns": True,
         "guess_pairs": True,
         "encoding": None,
