@@ -110,6 +110,9 @@ def init(
             metavar="DATASET", help="Test prompts with the table's columns, for the final comparison."
         ),
     ] = None,
+    tools: Annotated[
+        bool, Flag("--tools", help="Write an agent's project: a tool, a reward and sample questions.")
+    ] = False,
     set_: Annotated[
         list[str] | None,
         typer.Option(
@@ -143,9 +146,15 @@ def init(
         )
     if data is None and (template or answer or test or set_):
         raise ConfigError("--template, --answer, --test and --set describe a table: name it with --data.")
-    is_open = data is not None and getattr(context.get_parameter_source("reward"), "name", "") == "DEFAULT"
+    has_reward = getattr(context.get_parameter_source("reward"), "name", "") != "DEFAULT"
+    if tools and (data is not None or (has_reward and ":" not in reward)):
+        raise ConfigError(
+            "--tools writes a sample task, whose prompts and tools.py you then replace. It takes only --model and "
+            "--reward MODULE:FUNCTION."
+        )
+    is_open = (data is not None or tools) and not has_reward
     table = None if data is None else Table(data, template, answer, tuple(set_ or ()), test)
-    files, told = write_project(folder, None if is_open else reward, table, model)
+    files, told = write_project(folder, None if is_open else reward, table, model, tools)
     console.print(
         f"[bold]{verbatim(folder.absolute() if folder == Path() else folder)}[/] contains {', '.join(sorted(files))}.",
         soft_wrap=True,

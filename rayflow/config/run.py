@@ -682,6 +682,11 @@ class RunConfig(JobConfig):
                 "remove sample.sources, sample.weaker_model or the endpoint. Another model's episodes are logs for "
                 "source: given"
             )
+        if self.environment and self.rounds.warm_up:
+            raise ValueError(
+                "rounds.warm_up would teach the final answers without their calls: remove it. To begin with SFT, train "
+                "on logged episodes with source: given, and name that run as the model"
+            )
         self._check_rounds()
         self._check_engines()
         check_engine_within("reward", self.reward, "compute.score", self.compute.score)

@@ -17,6 +17,7 @@ from rayflow.errors import ConfigError
 from rayflow.models.resolve import check_model_folder
 from rayflow.results.run_models import model_named
 from rayflow.runtime.native_libs import is_installed
+from rayflow.starts import agent
 from rayflow.starts.function import OwnReward, own_reward
 from rayflow.starts.night import night_values
 from rayflow.starts.table import Fit, Table, fitted
@@ -60,13 +61,18 @@ _ABOUT_SAMPLES = """\
 
 
 def write_project(
-    folder: Path, reward: str | None = "sentiment", table: Table | None = None, model: str | None = None
+    folder: Path,
+    reward: str | None = "sentiment",
+    table: Table | None = None,
+    model: str | None = None,
+    tools: bool = False,
 ) -> tuple[list[str], list[str]]:
     """Write a commented configuration and its JSON Schema, with sample prompts or for the user's table.
 
     Args:
         reward: a start, or the user's own as "module:function". None lets the table's answers decide.
         model: None takes one that fits a laptop.
+        tools: the sample task is an agent's.
 
     Returns:
         The files' names, and what to tell the user about the table.
@@ -83,8 +89,13 @@ def write_project(
         own = OwnReward({"kind": "function", "function": "reward:score"})
         own.files["reward.py"] = _template("table_reward.py.txt")
         own.told.append("reward.py has only an example. Write your reward there.")
+    values = {"name": name, "has_tools": tools, **_model_values(model, folder)}
+    if tools:
+        default = OwnReward({"kind": "function", "function": "reward:right_number", "verifier": True})
+        default.files["reward.py"] = _template("agent_reward.py.txt")
+        own, values = own or default, {"model": agent.MODEL} | values
     reward = reward or (None if fit and fit.feedback else "exact")
-    files = _from_templates(reward, own, fit, {"name": name, **_model_values(model, folder)})
+    files = _from_templates(reward, own, fit, values) | (_agent_files() if tools else {})
     if fit is not None:
         files = {name: text for name, text in files.items() if name not in (_TRAIN, _EVALUATION)}
     files[PROJECT] = _HEADING + ("" if table else _ABOUT_SAMPLES) + "\n" + files[PROJECT]
@@ -99,6 +110,16 @@ def write_project(
         for name, content in files.items():
             (folder / name).write_text(content, encoding="utf-8")
     return list(files), [*(fit.told if fit else ()), *(own.told if own else ())]
+
+
+def _agent_files() -> dict[str, str]:
+    orders, lines = agent.sample_files()
+    return {
+        "tools.py": _template("tools.py.txt"),
+        "orders.csv": orders,
+        _TRAIN: "".join(lines[agent.NUM_HELD_OUT :]),
+        _EVALUATION: "".join(lines[: agent.NUM_HELD_OUT]),
+    }
 
 
 def _model_values(model: str | None, folder: Path) -> dict[str, Any]:
