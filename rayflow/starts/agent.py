@@ -46,7 +46,6 @@ def _questions(orders: list[Order]) -> Iterator[tuple[str, int]]:
         sizes = [each.quantity for each in orders if (each.city, each.product) == (city, item)]
         yield f"How many {item} orders came from {city}?", len(sizes)
         yield f"How many {item}s did {city} order in total?", sum(sizes)
-        yield f"What is the largest quantity in one {item} order from {city}?", max(sizes)
         for status in _STATUSES:
             found = [
                 each for each in orders if (each.city, each.product, each.status) == (city, item, status)
