@@ -13,6 +13,7 @@ from rayflow.errors import RayflowError
 from rayflow.runtime.main_memory import request_huge_pages
 
 NAMES = (
+    "usage",
     "job",
     "rounds",
     "grpo",
