@@ -52,6 +52,10 @@ def check_row(row: Any, number: int = 1) -> None:
     Raises:
         LimitError: it is too large or too deep.
     """
+    if isinstance(row, dict) and set(map(type, row.values())) == {str} and len(row) <= MAX_ROW_VALUES:
+        if sum(map(len, row.values())) > MAX_ROW_CHARACTERS:  # most rows, three times as fast
+            raise row_too_large(f"row {number}")
+        return
     level, characters, values = [row], 0, 0
     for _ in range(MAX_ROW_DEPTH + 1):
         below: list[Any] = []

@@ -114,8 +114,8 @@ class RowReader:
         is_named = self._own or source.paths or source.prompt_template
         self._reads_exports = type(self) is RowReader and not is_named
         self._is_columnar = False
-        is_plain = type(self) is RowReader and prompts_only and look is ignore and PlainRows.fits(source)
-        self._plain = PlainRows(source) if is_plain else None
+        is_plain = type(self) is RowReader and PlainRows.fits(source)
+        self._plain = PlainRows(source, prompts_only, not ids_only) if is_plain else None
         self._resolution = Resolution(verdicts=Verdicts(guess_pairs=source.guess_pairs))
         self._labelled = labelled
         self._labels: list[str] = []  # columns of the last row that called its answer good or bad
@@ -160,7 +160,9 @@ class RowReader:
             try:
                 if (values := self._values(row, task)) is not row.values:
                     row = row._replace(values=values)
-                if self._plain and (prompt := self._plain.prompt(row.values, from_table, not self._ids_only)):
+                if self._plain and (prompt := self._plain.record(row.values, from_table)):
+                    if self._look is not ignore:
+                        self._look(self._plain.canonical(row.values))
                     self.checks = "" if self._ids_only else checks_of(row.values, self._plain.roles)
                     yield where, self._with_unit(prompt, row.values)
                     continue
@@ -174,7 +176,10 @@ class RowReader:
                     for each in self._cuts(named, from_table):
                         yield where, self._with_unit(each, row.values)
                 else:
-                    yield where, self._with_unit(self._with_metadata(named, from_table), row.values)
+                    made = self._with_metadata(named, from_table)
+                    if self._plain:
+                        self._plain.learn(row.values, from_table, made, self._roles or {})
+                    yield where, self._with_unit(made, row.values)
             except Exception as error:
                 if not isinstance(error, DataError) and (isinstance(error, RayflowError) or not self._own):
                     raise

@@ -184,7 +184,7 @@ def _evaluate(project: Project) -> Sides:
         "prompts": {"path": path},
         "sample": {"engine": "fake", "max_tokens": MAX_TOKENS},
         "rewards": {"words": REWARD},
-        "baseline": {"model": "fake", "sample": {"temperature": 0.5}},
+        "baseline": {"model": "other"},
         "compute": {"runner": "local"},
     }
 

@@ -5,9 +5,11 @@ import random
 
 import pytest
 
+from rayflow.errors import RayflowError
 from rayflow.sources.options import PromptSource
 from rayflow.sources.plain_rows import PlainRows
 from rayflow.sources.row_reader import RowReader
+from rayflow.sources.survey import survey
 
 CELLS = [
     "a",
@@ -23,6 +25,14 @@ CELLS = [
     "null",
     {"messages": [{"role": "user", "content": "Hi"}], "ground_truth": "4"},
     "n/a",
+    "Yes.\n",
+    " A question that begins with a space, and is long",
+    "Human: Are you there, or is it someone else?\n\nAssistant:",
+    "<s>[INST] A question in a template of Llama [/INST]",
+    "A question\n<extra_id_1>Assistant\nAn answer\n<extra_id_1>User\nMore",
+    "An answer that has ChatML's end<|im_end|>",
+    "array(['A list as numpy', 'prints it'], dtype=object)",
+    "Eine Frage, die über ASCII hinausgeht",
     "\ud800",
     "\n\nHuman: Hi\n\nAssistant: Yes",
     "<|im_start|>user\nHi<|im_end|>\n<|im_start|>assistant\n",
@@ -43,21 +53,78 @@ NAMES = [
     "split",
     "row",
     "reward_model",
+    "category",
+    "prompt_id",
+    "pairs",
+    "entry_point",
+    "response_a",
+    "response_b",
 ]
 
 
-@pytest.mark.parametrize(("detects", "chat"), [(True, None), (False, None), (True, False), (False, True)])
-@pytest.mark.parametrize("field", ["Subject", "question", "prompt", "text", "answer", "system"])
-def test_both_ways_give_the_same_rows(tmp_path, field, detects, chat):
-    rng, path = random.Random(0), tmp_path / "rows.jsonl"
-    rows = [{name: rng.choice(CELLS) for name in (field, *rng.sample(NAMES, 2))} for _ in range(150)]
-    path.write_text("".join(json.dumps(row) + "\n" for row in rows))
-    for template in (f"{{{field}}}", f"Which of the teams is it for? {{{field}}} "):
-        source = PromptSource(path=str(path), prompt_template=template, detect_columns=detects, chat=chat)
-        assert PlainRows.fits(source) and PlainRows(source).prompt({field: "a" * 30, "id": 1}, False)
-        assert list(RowReader(source, prompts_only=True)) == list(RowReader(source, lambda _: None, True))
-        ids = [
-            [row.prompt_id for _, row in RowReader(source, prompts_only=True, ids_only=only)]
-            for only in (True, False)
-        ]
-        assert ids[0] == ids[1]
+QUESTIONS = ["Subject", "question", "prompt", "text", "answer", "system"]
+TARGETS = ["answer", "target", "completion", "team", "label"]
+
+
+def outcome(source, prompts_only):
+    """The records with their `checks`, and the survey."""
+
+    def rows(look):
+        reader = RowReader(source, look, prompts_only)
+        for _, row in reader:
+            found.append(repr(row) + reader.checks)
+            yield row
+
+    found = []
+    try:
+        seen = survey(rows)
+    except RayflowError as error:
+        return found, str(error)
+    return found, (list(seen.columns.items()), seen.sentences(), seen.warnings())
+
+
+def table_and_settings(rng):
+    question, target = rng.choice(QUESTIONS), rng.choice(TARGETS)
+    names = [question, *[target][: rng.randrange(4)], *rng.sample(NAMES, rng.randrange(3))]
+
+    def cell(name):
+        usual = f"An ordinary text, number {rng.random()}" if name in (question, target) else None
+        return rng.choice(CELLS) if rng.random() < 0.3 else usual
+
+    settings = {"chat": rng.choice([None, True, False]), "detect_columns": rng.random() < 0.7}
+    if rng.random() < 0.5:
+        settings["prompt_template"] = rng.choice([f"{{{question}}}", f"Which team is it for? {{{question}}} "])
+    elif rng.random() < 0.3:
+        settings["columns"] = {"prompt": question}
+    if target in names and rng.random() < 0.5:
+        settings |= {"target_column": target, "require_target": rng.random() < 0.5}
+    return [{name: cell(name) for name in names} for _ in range(30)], settings
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(2))
+def test_both_ways_give_the_same_rows_and_the_same_survey(tmp_path, monkeypatch, seed):
+    rng, path, record, fast = random.Random(seed), tmp_path / "rows.jsonl", PlainRows.record, []
+
+    def counted(*arguments):
+        fast.append(record(*arguments))
+        return fast[-1]
+
+    for _ in range(100):
+        rows, settings = table_and_settings(rng)
+        path.write_text("".join(json.dumps(row) + "\n" for row in rows))
+        source, prompts_only = PromptSource(path=str(path), **settings), rng.random() < 0.5
+        monkeypatch.setattr(PlainRows, "record", lambda *_: None)
+        expected = outcome(source, prompts_only)
+        monkeypatch.setattr(PlainRows, "record", counted)
+        assert outcome(source, prompts_only) == expected, (settings, list(rows[0]))
+    assert sum(each is not None for each in fast) > 300
+
+
+def test_a_reader_of_ids_gets_the_same_ids(tmp_path):
+    path = tmp_path / "rows.csv"
+    path.write_text("text,id\n" + "".join(f"An ordinary text of a row,{i}\n" for i in range(3)))
+    source = PromptSource(path=str(path), prompt_template="Row {id}: {text}")
+    full, bare = ([row for _, row in RowReader(source, prompts_only=True, ids_only=only)] for only in (0, 1))
+    assert [row.prompt_id for row in bare] == [row.prompt_id for row in full]
+    assert full[-1].metadata and not bare[-1].metadata

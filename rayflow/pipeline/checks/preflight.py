@@ -30,9 +30,11 @@ from rayflow.pipeline.stages.base import CheckContext
 from rayflow.pipeline.stages.prompts import PromptStage
 from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.sources.files.locate import source_digest
+from rayflow.sources.files.shared_rows import sharing_rows
 
 
 @rare_garbage_collection()
+@sharing_rows()
 def preflight(plan: Plan, only: Collection[str] | None = None, redo: Collection[str] = ()) -> list[Looked]:
     """Look at the files, models and functions that a plan names, and place its workers on known machines.
 

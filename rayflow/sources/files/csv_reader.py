@@ -184,7 +184,13 @@ def named_rows(
     names: list[str] = []
     repeated: dict[str, list[int]] = {}
     is_spaced = False  # behind every separator, the header's too
+    is_plain = False  # each column has a name of its own
     for cells in filter(None, rows):
+        if is_plain and len(cells) == len(header) and _are_filled_texts(cells):
+            row = SheetRow(zip(header, cells, strict=True))
+            row.cells, row.names, row.is_empty, row.types = cells, names, False, types
+            yield row
+            continue
         num_filled = sum(bool(str(cell).strip()) for cell in cells)
         if header and (num_filled or len(cells) > 1 or not cells[0]):
             written, cells = (
@@ -211,6 +217,12 @@ def named_rows(
             for place, name in enumerate(header):
                 found[name].append(place)
             repeated = {name: places for name, places in found.items() if name and len(places) > 1}
+            is_plain = all(header) and not (repeated or is_spaced)
+
+
+def _are_filled_texts(cells: Sequence[Any]) -> bool:
+    """Most rows are such, and need none of the repairs."""
+    return set(map(type, cells)) == {str} and all(cells) and not cells[0].isspace()
 
 
 def read_header(line: str) -> list[str]:

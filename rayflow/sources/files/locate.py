@@ -8,8 +8,8 @@ import re
 import tarfile
 import zipfile
 import zlib
-from collections.abc import Iterator
-from functools import lru_cache
+from collections.abc import Hashable, Iterator
+from functools import lru_cache, partial
 from itertools import takewhile
 from lzma import LZMAError
 from pathlib import Path, PurePath
@@ -25,6 +25,7 @@ from rayflow.sources.files.delta import delta_version, snapshot
 from rayflow.sources.files.directories import data_in, files_of
 from rayflow.sources.files.hub import hub_data, is_on_hub
 from rayflow.sources.files.readers import doubt_of, values_of
+from rayflow.sources.files.shared_rows import shared
 from rayflow.sources.files.splits import is_of_split
 from rayflow.sources.files.suffixes import FORMS, PACKED
 from rayflow.storage.bucket.path import Bucket
@@ -151,6 +152,16 @@ def read_rows(source: PromptSource, keeps_empty: bool = False) -> Iterator[RawRo
         DataError: a file is not there, or cannot be read.
     """
     files = data_files(source)
+
+    def key() -> Hashable:
+        stamps = tuple((path, path.stat().st_size, path.stat().st_mtime_ns) for path in files)
+        return source.path, source.split, source.encoding, keeps_empty, stamps
+
+    read = partial(_read_rows, source, files, keeps_empty)
+    yield from shared(key, read) if source.layout.kind == "auto" else read()  # a plugin may change its rows
+
+
+def _read_rows(source: PromptSource, files: list[Path], keeps_empty: bool) -> Iterator[RawRow]:
     names: list[str] | None = None
     part = split_of_rows(source)
     for path, partition in zip(files, _partitions(source, files), strict=True):
