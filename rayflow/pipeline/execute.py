@@ -22,6 +22,7 @@ from rayflow.pipeline.checks.capacity_table import capacity_findings
 from rayflow.pipeline.checks.data import data_warnings, large_source_findings
 from rayflow.pipeline.checks.preflight import preflight
 from rayflow.pipeline.checks.reward_inputs import reward_input_findings
+from rayflow.pipeline.checks.shard_size import with_shard_size
 from rayflow.pipeline.checks.spend import planned_call_findings, spending_summary
 from rayflow.pipeline.estimates import store_estimates
 from rayflow.pipeline.plan import Plan, check_before, stored_stages
@@ -336,7 +337,7 @@ class Pipeline:
             stopwatch(artifact.folder / "seconds.json") as spent,
             charged_to(self._account, stage.name, "driver"),
         ):
-            extra = stage.run(context)
+            extra = with_shard_size(plan, stage).run(context)
             count = StageCount.of_all(artifact)
             count.total += extra.get(NUM_UNDRAWN, 0)
             count.check(plan.config.max_failed_fraction)

@@ -83,9 +83,8 @@ class Benchmarks:
         covered: dict[int, set[int]] = defaultdict(set)
         answers = row.responses if isinstance(row, Example) else ()
         for text in (row.text, *answers, row.target or ""):
-            words = _words(text)
-            for start in range(len(words) - _SIZE + 1):
-                for number, place in self._places.get(words[start : start + _SIZE], ()):
+            for places in filter(None, map(self._places.get, _runs(_words(text)))):
+                for number, place in places:
                     covered[number].update(range(place, place + _SIZE))
         for number in covered.keys() & self._shared:
             covered[number] -= self._shared[number]
@@ -106,4 +105,4 @@ def _words(text: str) -> tuple[str, ...]:
 
 
 def _runs(words: tuple[str, ...]) -> list[tuple[str, ...]]:
-    return [words[place : place + _SIZE] for place in range(len(words) - _SIZE + 1)]
+    return list(zip(*(words[place:] for place in range(_SIZE)), strict=False))

@@ -2,7 +2,7 @@
 
 Row in: `Prompt`. Out: None to keep it, or a `Failure`. Near-duplicates are found by locality-sensitive hashing of
 MinHash signatures and then confirmed by the exact Jaccard similarity of their shingles, so that no prompt is dropped
-for a chance collision. Texts and bands are in a scratch database on disk: memory does not grow with the prompts.
+for a chance collision. Shingles and bands are in a scratch database on disk: memory does not grow with the prompts.
 
 Source: Broder, On the resemblance and containment of documents (1997); Leskovec, Rajaraman and Ullman, Mining of
 Massive Datasets, section 3.4 (bands).
@@ -16,7 +16,7 @@ import sqlite3
 import tempfile
 import unicodedata
 from array import array
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Literal
@@ -83,11 +83,14 @@ class Deduplicator:
         for setting in ("journal_mode=OFF", "synchronous=OFF", "cache_size=-65536"):
             self._scratch.execute(f"PRAGMA {setting}")
         self._scratch.execute("CREATE TABLE seen (hash BLOB PRIMARY KEY, id TEXT) WITHOUT ROWID")
-        self._scratch.execute("CREATE TABLE texts (number INTEGER PRIMARY KEY, id TEXT, text TEXT)")
+        self._scratch.execute("CREATE TABLE texts (number INTEGER PRIMARY KEY, id TEXT, shingles BLOB)")
+        self._scratch.execute("CREATE TABLE waiting (id TEXT, text TEXT, salt INTEGER)")
         self._scratch.execute("CREATE TABLE bands (band INTEGER, number INTEGER)")
-        self._scratch.execute("CREATE INDEX by_band ON bands (band)")
+        self._scratch.execute("CREATE INDEX by_band ON bands (band, number)")
         self._scratch.execute("BEGIN")
         self._count = 0
+        self._has_waiting = False
+        self._expected: set[str] | None = None
 
     def __enter__(self) -> Deduplicator:
         return self
@@ -95,6 +98,14 @@ class Deduplicator:
     def __exit__(self, *_: object) -> None:
         self._scratch.close()
         self._folder.cleanup()
+
+    def expect(self, prompts: Iterable[Prompt]) -> None:
+        """Name all prompts that are still to be checked, apart from stored ones.
+
+        A stored prompt that has too few of their shingles to resemble any of them then needs no signature.
+        """
+        if self._near is not None:
+            self._expected = set().union(*(self._near.shingles(self._compared(each)[0]) for each in prompts))
 
     def check(self, prompt: Prompt, is_stored: bool = False) -> Failure | None:
         """Why a prompt is to be dropped; None keeps it, and later ones are compared with it.
@@ -127,29 +138,63 @@ class Deduplicator:
 
     def _add_unless_near(self, index: NearIndex, prompt: Prompt, is_stored: bool) -> Failure | None:
         text, salt = self._compared(prompt)
+        if is_stored:
+            self._scratch.execute("INSERT INTO waiting VALUES (?, ?, ?)", (prompt.prompt_id, text, salt))
+            self._has_waiting = True
+            return None
+        if self._has_waiting:
+            self._add_waiting(index)
         shingles = index.shingles(text)
         if not shingles:  # punctuation only: it resembles nothing
             return None
-        bands = [band ^ salt for band in index.bands(shingles)]
-        for other_id, other in () if is_stored else self._candidates(bands):
-            similarity = jaccard(shingles, index.shingles(other))
+        bands, hashes = [band ^ salt for band in index.bands(shingles)], _hashes(shingles)
+        candidates = self._candidates(bands)
+        similarities = _similarities(hashes, [other for _, other in candidates])
+        for (other_id, _), similarity in zip(candidates, similarities, strict=True):
             if similarity >= index.threshold:
                 detail = f"{similarity:.0%} like {other_id}"
                 return Failure(prompt_id=prompt.prompt_id, reason=NEAR, detail=detail)
-        self._count += 1
-        self._scratch.execute("INSERT INTO texts VALUES (?, ?, ?)", (self._count, prompt.prompt_id, text))
-        self._scratch.executemany("INSERT INTO bands VALUES (?, ?)", [(band, self._count) for band in bands])
+        self._add(prompt.prompt_id, hashes, bands)
         return None
 
-    def _candidates(self, bands: list[int]) -> list[tuple[str, str]]:
+    def _add_waiting(self, index: NearIndex) -> None:
+        """Stored prompts get their signatures when the first new prompt comes."""
+        for name, text, salt in self._scratch.execute("SELECT id, text, salt FROM waiting ORDER BY rowid"):
+            shingles = index.shingles(text)
+            shared = shingles if self._expected is None else shingles & self._expected
+            if shingles and len(shared) / len(shingles) >= index.threshold:
+                self._add(name, _hashes(shingles), [band ^ salt for band in index.bands(shingles)])
+        self._scratch.execute("DELETE FROM waiting")
+        self._has_waiting = False
+
+    def _add(self, name: str, hashes: np.ndarray, bands: list[int]) -> None:
+        self._count += 1
+        self._scratch.execute("INSERT INTO texts VALUES (?, ?, ?)", (self._count, name, hashes.tobytes()))
+        self._scratch.executemany("INSERT INTO bands VALUES (?, ?)", [(band, self._count) for band in bands])
+
+    def _candidates(self, bands: list[int]) -> list[tuple[str, bytes]]:
         marks = ",".join("?" * len(bands))
-        found = self._scratch.execute(
-            f"SELECT number FROM bands WHERE band IN ({marks}) GROUP BY number "
-            f"ORDER BY COUNT(*) DESC, number LIMIT {MAX_CANDIDATES}",
+        return self._scratch.execute(
+            f"SELECT id, shingles FROM (SELECT number, COUNT(*) AS shared FROM bands WHERE band IN ({marks}) "
+            f"GROUP BY number ORDER BY shared DESC, number LIMIT {MAX_CANDIDATES}) JOIN texts USING (number) "
+            "ORDER BY shared DESC, number",
             bands,
         ).fetchall()
-        one = "SELECT id, text FROM texts WHERE number = ?"
-        return [self._scratch.execute(one, number).fetchone() for number in found]
+
+
+def _hashes(shingles: set[str]) -> np.ndarray:
+    """[s] int64, sorted. Python's own hash will do, since they do not outlive the process."""
+    return np.sort(np.fromiter(map(hash, shingles), np.int64, len(shingles)))
+
+
+def _similarities(hashes: np.ndarray, others: Sequence[bytes]) -> list[float]:
+    """The Jaccard similarity of one text's `_hashes` to those of each other text."""
+    if not others:
+        return []
+    joined, sizes = np.frombuffer(b"".join(others), np.int64), np.array(list(map(len, others))) // 8
+    is_shared = hashes.take(np.searchsorted(hashes, joined), mode="clip") == joined
+    shared = np.add.reduceat(is_shared, np.cumsum(sizes) - sizes, dtype=np.int64)
+    return (shared / (len(hashes) + sizes - shared)).tolist()
 
 
 class NearIndex:
@@ -171,9 +216,8 @@ class NearIndex:
         """The runs of words or characters of a normalised text; a short text is one run."""
         word = self._options.unit == "word"
         parts = re.findall(r"\w+", text) if word else list(text)
-        size = min(self._options.size, len(parts))
-        joint = " " if word else ""
-        return {joint.join(parts[i : i + size]) for i in range(len(parts) - size + 1)} if parts else set()
+        runs = zip(*(parts[i:] for i in range(min(self._options.size, len(parts)))), strict=False)
+        return set(map((" " if word else "").join, runs))
 
     def bands(self, shingles: set[str]) -> list[int]:
         """One signed 64-bit number per band: two texts that share one are compared."""
@@ -191,11 +235,6 @@ def _number(data: bytes) -> int:
 def normalized(text: str) -> str:
     """Case, Unicode form and white space evened out."""
     return " ".join(unicodedata.normalize("NFKC", text).casefold().split())
-
-
-def jaccard(a: set[str], b: set[str]) -> float:
-    """Size of the intersection over the size of the union."""
-    return len(a & b) / len(a | b)
 
 
 _EMPTY = 0

@@ -49,6 +49,7 @@ class Survey:
         columns: what each one was taken for (see `Canonical.uses`), in how many rows; the first ones of very many.
         kept: the first usable rows.
         is_whole: whether every row was read.
+        searched: every usable row of a larger source, once a check has read it to its end.
         num_targets, num_pairs, num_responses, num_scored: rows that have any.
         num_guessed: rows whose prompt is the common beginning of two texts.
         num_repeated: rows whose answers begin with their prompt once more.
@@ -67,6 +68,7 @@ class Survey:
     columns: dict[str, Counter[str]] = field(default_factory=dict)
     kept: list[Prompt] = field(default_factory=list)
     is_whole: bool = True
+    searched: list[Prompt] | None = None
     num_targets: int = 0
     num_pairs: int = 0
     num_responses: int = 0
@@ -89,7 +91,7 @@ class Survey:
     @property
     def all_rows(self) -> list[Prompt] | None:
         """Every usable row of the source; None if it has too many."""
-        return self.kept if self.is_whole and len(self.kept) == self.num_usable else None
+        return self.kept if self.is_whole and len(self.kept) == self.num_usable else self.searched
 
     @property
     def samples(self) -> list[Prompt]:

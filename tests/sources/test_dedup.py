@@ -17,7 +17,6 @@ from rayflow.sources.dedup import (
     DedupOptions,
     NearIndex,
     NearOptions,
-    jaccard,
     normalized,
 )
 
@@ -67,7 +66,7 @@ def test_what_is_dropped_and_kept_agrees_with_the_exact_similarity(threshold: fl
     found, wanted, missable = [], [], 0.0
     for (a, b), first, verdict in zip(pairs, verdicts[::2], verdicts[1::2], strict=True):
         assert first is None  # texts of their own
-        exact = jaccard(index.shingles(a), index.shingles(b))
+        exact = len(index.shingles(a) & index.shingles(b)) / len(index.shingles(a) | index.shingles(b))
         wanted.append(exact >= threshold)
         missable += (1 - exact**index._rows) ** index._num_bands if exact >= threshold else 0.0
         found.append(verdict in (NEAR, REPEATED))

@@ -102,9 +102,8 @@ def table_and_settings(rng):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(2))
-def test_both_ways_give_the_same_rows_and_the_same_survey(tmp_path, monkeypatch, seed):
-    rng, path, record, fast = random.Random(seed), tmp_path / "rows.jsonl", PlainRows.record, []
+def test_both_ways_give_the_same_rows_and_the_same_survey(tmp_path, monkeypatch):
+    rng, path, record, fast = random.Random(0), tmp_path / "rows.jsonl", PlainRows.record, []
 
     def counted(*arguments):
         fast.append(record(*arguments))

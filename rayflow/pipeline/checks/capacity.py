@@ -32,10 +32,10 @@ from rayflow.pipeline.checks.row_counts import (
     read_tokens,
     response_tokens,
     search_steps,
-    shard_size_of,
     stage_prompt_tokens,
     stage_rows,
 )
+from rayflow.pipeline.checks.shard_size import shard_size_of
 from rayflow.pipeline.checks.throughput import Sampler, reading_seconds
 from rayflow.pipeline.checks.training_plan import (
     assumed_sizes,

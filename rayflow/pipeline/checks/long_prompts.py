@@ -36,6 +36,8 @@ def long_prompts(plan: Plan, stage: PromptStage, seen: Survey) -> list[str]:
     limit = engine_needs(sampler.engine_options).max_model_len
     usable = seen.all_rows or (row for row in stage.read() if isinstance(row, Prompt))
     rows = list(islice(usable, _HELD_OUT_ROWS))
+    if len(rows) < _HELD_OUT_ROWS:
+        seen.searched = rows
     try:
         context = min(context_length(model, limit), limit or 2**62)
         unsure = context - max_tokens - _TEMPLATE_TOKENS - len(str(sampler.chat.system).encode())

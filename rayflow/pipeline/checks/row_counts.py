@@ -27,14 +27,6 @@ _TEXT_BYTES = 4
 """Of a prompt's text for each of its tokens; no tokenizer is loaded for an estimate."""
 
 
-def shard_size_of(plan: Plan, stage: Stage) -> tuple[int, bool]:
-    """The prompts in a stage's shards, and whether that is fixed because they are stored."""
-    artifact = plan.artifacts[_source(plan, stage).name]
-    if artifact.identity is None:
-        return plan.config.compute.shard_size, False
-    return artifact.shard_size or plan.config.compute.shard_size, True
-
-
 def read_tokens(plan: Plan, stage: Stage, responses: int | None) -> float | None:
     """Of each prompt once, and of so many responses to it."""
     tokens = response_tokens(plan, stage, responses)
@@ -55,7 +47,7 @@ def episode_tokens(plan: Plan, stage: Stage) -> list[list[int]]:
 
 
 def _first_prompts(plan: Plan, stage: Stage) -> Sequence[Prompt]:
-    source = _source(plan, stage)
+    source = source_of(plan, stage)
     artifact = plan.artifacts[source.name]
     if not isinstance(source, PromptStage):
         return ()
@@ -100,7 +92,7 @@ def num_accepted(plan: Plan) -> int | None:
     return min(accepted, 2 * pairs) if pairs and not method.needs.unpaired else accepted
 
 
-def _source(plan: Plan, stage: Stage) -> Stage:
+def source_of(plan: Plan, stage: Stage) -> Stage:
     """The stage that stores the prompts which this one works on."""
     while stage.inputs:
         stage = plan.stages[stage.inputs[0]]
@@ -109,7 +101,7 @@ def _source(plan: Plan, stage: Stage) -> Stage:
 
 def stage_rows(plan: Plan, stage: Stage) -> int | None:
     """The prompts that a stage works on."""
-    rows = _source_rows(plan, _source(plan, stage))
+    rows = _source_rows(plan, source_of(plan, stage))
     return rows and rows_after_set_aside(plan, stage, rows)
 
 
@@ -141,6 +133,14 @@ def _source_rows(plan: Plan, stage: Stage) -> int | None:
     return num_unstored(stage, seen)
 
 
+def usable_at_least(stage: Stage) -> int:
+    """For a source whose rows cannot be counted: those that its survey has seen."""
+    try:
+        return (stage.num_taken(surveyed(stage).num_usable) or 0) if isinstance(stage, PromptStage) else 0
+    except DataError:
+        return 0
+
+
 def num_unstored(stage: PromptStage, seen: Survey) -> int | None:
     """About how many rows a stage will store, by the survey of its source."""
     # A snapshot and a survey have only the rows of the span.
@@ -148,7 +148,8 @@ def num_unstored(stage: PromptStage, seen: Survey) -> int | None:
         return replace(stage, span=None).num_taken(stage.snapshot.manifest().num_rows)
     if seen.is_whole:
         return replace(stage, span=None).num_taken(seen.num_usable)
-    return stage.num_taken(num_rows(stage.source))
+    counted = num_rows(stage.source)
+    return stage.num_taken(counted and max(counted, seen.num_usable))  # a stray quote hides a table's lines
 
 
 def num_rows(source: PromptSource) -> int | None:
@@ -175,7 +176,7 @@ def _in_files(paths: Iterable[Path]) -> int | None:
     for path in paths:
         if path.suffix == ".parquet":
             total += pq.read_metadata(path).num_rows
-        elif path.suffix == ".jsonl":
+        elif path.suffix in (".jsonl", ".csv", ".tsv"):
             found = path.stat()
             total += _lines(path, found.st_size, found.st_mtime_ns)
         else:
@@ -185,6 +186,14 @@ def _in_files(paths: Iterable[Path]) -> int | None:
 
 @cache
 def _lines(path: Path, size: int, changed: int) -> int:
-    """Of a file of this size and time: every stage of a plan asks."""
+    """Of a file of this size and time: every stage of a plan asks. A table's header and quoted lines do not count."""
     with path.open("rb") as file:
-        return sum(part.count(b"\n") for part in iter(partial(file.read, 1 << 20), b""))
+        parts = iter(partial(file.read, 1 << 20), b"")
+        if path.suffix == ".jsonl":
+            return sum(part.count(b"\n") for part in parts)
+        total = quotes = 0
+        for part in parts:
+            pieces = part.split(b'"')
+            total += b"".join(pieces[quotes % 2 :: 2]).count(b"\n")
+            quotes += len(pieces) - 1
+        return max(0, total - 1)

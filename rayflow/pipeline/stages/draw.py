@@ -101,12 +101,18 @@ class DrawnPromptStage(PromptStage):
     def _first_rows(self, snapshot: Artifact, order: _Order, draw: _Draw) -> Iterator[Prompt]:
         """The ids decide, so only the rows that are drawn become records."""
         draw.num_usable = snapshot.manifest().num_rows
-        chosen = pa.array(heapq.nsmallest(self.size, _ids(snapshot), key=order), pa.string())
-        for index in range(snapshot.num_shards):
+        placed = ((name, index) for index in range(snapshot.num_shards) for name in _shard_ids(snapshot, index))
+        drawn = heapq.nsmallest(self.size, placed, key=lambda each: order(each[0]))
+        chosen = pa.array([name for name, _ in drawn], pa.string())
+        for index in sorted({index for _, index in drawn}):
             table = snapshot.shards.read(index)
             yield from from_table(table.filter(pc.is_in(table["prompt_id"], chosen)), self.writes)
 
 
 def _ids(artifact: Artifact) -> Iterator[str]:
     for index in range(artifact.num_shards):
-        yield from artifact.shards.read(index, ["prompt_id"])["prompt_id"].to_pylist()
+        yield from _shard_ids(artifact, index)
+
+
+def _shard_ids(artifact: Artifact, index: int) -> list[str]:
+    return artifact.shards.read(index, ["prompt_id"])["prompt_id"].to_pylist()

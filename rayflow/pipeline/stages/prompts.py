@@ -49,7 +49,7 @@ class PromptStage(WholeStage):
     Attributes:
         name: the stage's name.
         source: where they come from.
-        shard_size: rows per shard.
+        shard_size: rows per shard; None until the pipeline has chosen it (see `checks.shard_size`).
         writes: `Prompt` for prompts alone, each once; `Example` for their given responses too.
         span: indices [start, stop) of the usable rows to store; None stores all.
         has_all_splits: see `sources.read.read`.
@@ -58,7 +58,7 @@ class PromptStage(WholeStage):
     """
 
     source: PromptSource
-    shard_size: int
+    shard_size: int | None
     writes: type[Prompt] = Prompt
     span: tuple[int, int] | None = None
     has_all_splits: bool = False
@@ -138,6 +138,7 @@ class PromptStage(WholeStage):
         artifact = context.artifact
         is_begun = artifact.identity is not None
         size = (is_begun and artifact.shard_size) or self.shard_size
+        assert size is not None
         done = artifact.shards.committed() if is_begun else set()
         self.resolutions.update(load_resolutions(artifact.folder) if done else {})
 

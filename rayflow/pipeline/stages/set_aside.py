@@ -34,7 +34,7 @@ def num_set_aside(num_prompts: int) -> int:
 class SetAsideStage(WholeStage):
     """Takes the prompts with the lowest hash, so that rounds and nights set the same ones aside."""
 
-    shard_size: int
+    shard_size: int | None
     split_rule: SplitRule = "normalized"
 
     writes = Prompt
@@ -76,6 +76,7 @@ class SetAsideStage(WholeStage):
                 "number."
             )
         size = (artifact.identity is not None and artifact.shard_size) or self.shard_size
+        assert size is not None
         starts = range(0, len(chosen), size)
         artifact.begin(context.identity, num_shards=len(starts), shard_size=size)
         for index, start in enumerate(starts):

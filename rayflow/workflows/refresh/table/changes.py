@@ -25,7 +25,8 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field, replace
-from itertools import chain
+from functools import cache
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -39,6 +40,7 @@ from rayflow.core.schema import from_table, schema_of
 from rayflow.errors import DataError
 from rayflow.pipeline.method import Method
 from rayflow.plans.benchmarks import training_source
+from rayflow.sources.dedup import Deduplicator
 from rayflow.sources.given import EVERY_DAY, UNTIL, dated, grouped, without_days
 from rayflow.sources.read import deduplicator, read
 from rayflow.storage.artifact import differences
@@ -67,6 +69,8 @@ DAYS = "days.txt"
 EARLIER = "earlier-policies.json"
 FILES = ("carried.txt", "restored.txt", TODO, PENDING, DAYS, "dropped.jsonl")
 """What a decision is written to, beside plan.json; only TODO, PENDING and DAYS are read once its attempt is done."""
+_MAX_ANNOUNCED, _MAX_ANNOUNCED_CHARACTERS = 5_000, 5_000_000
+"""Of new prompts whose shingles are held in memory: about 100 MB."""
 
 
 class KnownRow(NamedTuple):
@@ -217,12 +221,12 @@ class Changes:
             }
             dedup = stack.enter_context(deduplicator(self._config.prompts.train, self._config.refresh.dedup))
             kept = self._head.keys() | self._promoted.keys() if self._request.pools_held_out else ()
-            for item in without_held_out(self._prompts(), self._config, self._root, kept):
-                is_stored = item.prompt_id in self._head or item.prompt_id in self._promoted
+            items = without_held_out(self._prompts(), self._config, self._root, kept)
+            for item in self._announced(items, dedup) if self._config.selects and self._head else items:
                 failure = item if isinstance(item, Failure) else None
                 # A dataset may have several answers or pairs for one prompt.
                 if isinstance(item, Prompt) and self._config.selects:
-                    failure = dedup.check(item, is_stored)
+                    failure = dedup.check(item, self._is_stored(item))
                 if failure is not None:
                     self._dropped[failure.reason] += 1
                     files["dropped"].write(json.dumps(asdict(failure), ensure_ascii=False) + "\n")
@@ -244,6 +248,20 @@ class Changes:
         data["stamps"], data["replaced_days"] = self._request.days.stamps, self._request.replaced_days
         write_json(self._folder / "plan.json", data)
         return data
+
+    def _is_stored(self, prompt: Prompt) -> bool:
+        return prompt.prompt_id in self._head or prompt.prompt_id in self._promoted
+
+    def _announced(self, items: Iterator[Prompt | Failure], dedup: Deduplicator) -> Iterator[Prompt | Failure]:
+        """The same items. The new prompts come last, and if they are few, `dedup` learns of them in advance."""
+        for item in items:
+            if isinstance(item, Prompt) and not self._is_stored(item):
+                rest = [item, *islice(items, _MAX_ANNOUNCED)]
+                if len(rest) <= _MAX_ANNOUNCED and sum(map(_length, rest)) <= _MAX_ANNOUNCED_CHARACTERS:
+                    dedup.expect(each for each in rest if isinstance(each, Prompt))
+                yield from chain(rest, items)
+            else:
+                yield item
 
     def _place(self, prompt: Prompt) -> str:
         """Which file a prompt belongs into."""
@@ -399,6 +417,10 @@ class Changes:
         }
 
 
+def _length(item: Prompt | Failure) -> int:
+    return len(item.question) if isinstance(item, Prompt) else 0
+
+
 def known_rows(
     table: PreferenceTable,
     version: int | None,
@@ -414,13 +436,18 @@ def known_rows(
     if version is None:
         return known
     metadata = ["metadata"] if columns is None or columns else []
+
+    @cache  # a table has many rows, and few recipes
+    def compared(*parts: str) -> tuple[str | None, bool]:
+        made_by = Recipe(**dict(zip(PARTS, parts, strict=True)))
+        changed = recipe.changed_part(made_by)
+        if changed == "policy" and made_by.identity()["policy"] in earlier_policies:
+            return recipe.changed_part(replace(made_by, policy=recipe.policy)), True
+        return changed, False
+
     for batch in table.batches(version, ["prompt_id", "content", "attempt", "date", *metadata, *PARTS]):
         for row in batch.to_pylist():
-            made_by = Recipe(**{name: row[name] for name in PARTS})
-            changed = recipe.changed_part(made_by)
-            is_off_policy = changed == "policy" and made_by.identity()["policy"] in earlier_policies
-            if is_off_policy:
-                changed = recipe.changed_part(replace(made_by, policy=recipe.policy))
+            changed, is_off_policy = compared(*map(row.get, PARTS))
             digest = None if row.get("metadata") is None else columns_digest(row["metadata"], columns)
             attempt, date = sys.intern(row["attempt"]), sys.intern(row["date"])
             known[row["prompt_id"]] = KnownRow(row["content"], changed, digest, attempt, date, is_off_policy)
