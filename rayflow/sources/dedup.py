@@ -258,19 +258,20 @@ class IdSet:
         number = int(name, 16)
         return self._has_zero if number == _EMPTY else self._table[self._place(number)] == number
 
-    def add(self, name: str) -> None:
-        """Put a name into the set."""
+    def add(self, name: str) -> bool:
+        """Put a name into the set. Returns whether it is new."""
         number = int(name, 16)
         if number == _EMPTY:
-            self._has_zero = True
-            return
+            is_new, self._has_zero = not self._has_zero, True
+            return is_new
         place = self._place(number)
         if self._table[place] == number:
-            return
+            return False
         self._table[place] = number
         self._length += 1
         if 2 * self._length > len(self._table):
             self._grow()
+        return True
 
     def _place(self, number: int) -> int:
         """Where a number stands, or would stand."""

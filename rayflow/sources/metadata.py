@@ -164,6 +164,8 @@ _encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",",
 
 def json_value(value: Any) -> Any:
     """A value of Parquet, numpy or Python in JSON's types."""
+    if type(value) is str:
+        return value
     if isinstance(value, np.ndarray | np.generic):
         value = value.tolist()
     if isinstance(value, Mapping):

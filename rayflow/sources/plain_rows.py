@@ -35,7 +35,9 @@ from rayflow.sources.tool_conversations import CALL_COLUMNS
 _WITH_ROLE = frozenset(
     {*(name for names in KNOWN.values() for name in names), *TOOLS_AND_IMAGES, *WRAPPED, GYM_REQUEST}
 )
-_OF_DATASETS = frozenset(("instruction_id_list", "entry_point", "test_list", "category", "summaries", "pairs"))
+_OF_DATASETS = frozenset(
+    ("instruction_id_list", "entry_point", "test_list", "category", "summaries", "pairs")
+)
 """Columns by which a published dataset or a layout is recognized. `category` counts only next to `prompt_id`."""
 _QUESTIONS = frozenset((*KNOWN["prompt"], *KNOWN["question"]))
 _TARGETS = frozenset(KNOWN["target"]).difference(*(KNOWN[role] for role in KNOWN if role != "target"))
@@ -86,6 +88,10 @@ class PlainRows:
             return None
         self.roles = reading.roles
         return self._record(row, *texts, reading, from_table, self._with_metadata)
+
+    def shape(self, row: dict[str, Any]) -> _Shape | None:
+        """Rows of one shape have the same roles. None for a row that needs the general reader."""
+        return None if (texts := self._texts(row)) is None else (tuple(row), texts[1] is not None)
 
     def learn(self, row: dict[str, Any], from_table: bool, made: Prompt, roles: Mapping[str, str]) -> None:
         """Take note of the general reader's record of a row."""

@@ -302,7 +302,7 @@ def _unique(
             yield found
             continue
         name = _new_name(found, seen)
-        has_new_checks = bool(rows.checks) and _is_new(prompt_id(found.prompt_id, (), (rows.checks,)), seen)
+        has_new_checks = bool(rows.checks) and seen.add(prompt_id(found.prompt_id, (), (rows.checks,)))
         if name is not None:
             yield found if name == found.prompt_id else replace(found, prompt_id=name)
         elif has_new_checks:
@@ -313,22 +313,15 @@ def _unique(
             yield Failure(prompt_id=found.prompt_id, reason=DUPLICATES[record], detail=where)
 
 
-def _is_new(name: str, seen: IdSet) -> bool:
-    """Whether a name was not seen yet; it then is."""
-    before = len(seen)
-    seen.add(name)
-    return len(seen) > before
-
-
 def _new_name(made: Prompt, seen: IdSet) -> str | None:
     """The id of a row, which is then seen; None where it came before.
 
     Of rows with the same responses and other labels the first keeps the id without labels, which stored runs know
     it by: `verify --repair` writes prompts again, and later stages must find them.
     """
-    names = [made.prompt_id]
-    if isinstance(made, Example):
-        names.append(labelled_id(made.prompt_id, made.pairs, made.rewards))
+    if not isinstance(made, Example):
+        return made.prompt_id if seen.add(made.prompt_id) else None
+    names = [made.prompt_id, labelled_id(made.prompt_id, made.pairs, made.rewards)]
     new = [name for name in names if name not in seen]
     if names[-1] not in new:
         return None

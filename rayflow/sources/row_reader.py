@@ -323,8 +323,12 @@ class RowReader:
         """Fill in this reader's resolution from the first rows."""
         resolution = self._resolution
         resolution.verdicts.look([row.values for row in rows])
-        found = []
+        found, shapes = [], set()
         for row in rows:
+            if self._plain and (shape := self._plain.shape(row.raw)):
+                if shape in shapes:
+                    continue
+                shapes.add(shape)
             with suppress(RowError):  # of the template; the row fails when it is read
                 canonical = self._canonical(row, row.values)
                 found.append(canonical.values)

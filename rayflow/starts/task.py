@@ -6,7 +6,8 @@ import re
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any
+from functools import lru_cache
+from typing import Any, NamedTuple
 
 from rayflow.core.formatting import count, percent
 from rayflow.core.text import split_words
@@ -24,6 +25,40 @@ _CODE = re.compile(
     r"""\s--?[A-Za-z]|[|{}\\`]|\$[({A-Za-z]|\w\(.*\)|[=<>]=|\w\s?=\s?[\w'"]|\s[~.]?/\w|(?i:\Aselect\s.*\sfrom\s)"""
 )
 """Options, pipes, variables, calls, assignments, paths and SQL."""
+
+
+class _Cell(NamedTuple):
+    """What `Answers` counts of one cell; `items` are those of a JSON list."""
+
+    text: str
+    tokens: int
+    all_tokens: int
+    items: list[Any] | None
+    shapes: list[str]
+
+
+def _cell(value: Any) -> _Cell:
+    listed, items = listed_in_text(value), json_object(value)
+    text, whole = written_target(listed or value).strip(), written_target(value, True).strip()
+    shapes = {
+        "JSON list": isinstance(items, list),
+        "empty list": text == "[]",
+        "decimal": re.fullmatch(r"-?\d*\.\d+", text) is not None,
+        "object": json_object(text) is not None,
+        "list": bool(listed) or isinstance(value, list),
+        "list in text": bool(listed),
+        "code": _CODE.search(text[:1000]) is not None and not _is_prose(text),
+        "long": len(split_words(text[:1000])) > _SHORT_WORDS,
+    }
+    found = [name for name, has_it in shapes.items() if has_it]
+    return _Cell(
+        text, _most_tokens(text), _most_tokens(whole), items if isinstance(items, list) else None, found
+    )
+
+
+_CACHED_CHARACTERS = 200
+_short_cell = lru_cache(maxsize=1024)(_cell)
+"""A column of labels repeats a few cells."""
 
 
 @dataclass
@@ -46,26 +81,20 @@ class Answers:
 
     def add(self, value: Any) -> None:
         """Count one cell."""
-        listed = listed_in_text(value)
-        text, whole = (
-            each.strip() for each in (written_target(listed or value), written_target(value, True))
-        )
-        self.longest_list = max(self.longest_list, _most_tokens(whole))
-        if len(self.items) <= MAX_LABELS and isinstance(items := json_object(value), list):
-            self.items.update({str(each) for each in items if not isinstance(each, dict | list)})
-            self.shapes["several"] += len(items) != 1
-        self.shapes["JSON list"] += isinstance(json_object(value), list)
-        self.shapes["empty list"] += text == "[]"
-        self.shapes["decimal"] += re.fullmatch(r"-?\d*\.\d+", text) is not None
+        is_short = type(value) is str and len(value) <= _CACHED_CHARACTERS
+        cell = _short_cell(value) if is_short else _cell(value)
         self.total += 1
-        self.longest = max(self.longest, _most_tokens(text))
+        self.longest, self.longest_list = (
+            max(self.longest, cell.tokens),
+            max(self.longest_list, cell.all_tokens),
+        )
+        if len(self.items) <= MAX_LABELS and cell.items is not None:
+            self.items.update({str(each) for each in cell.items if not isinstance(each, dict | list)})
+            self.shapes["several"] += len(cell.items) != 1
         if len(self.texts) <= 4 * MAX_LABELS:
-            self.texts[text] += 1
-        self.shapes["object"] += json_object(text) is not None
-        self.shapes["list"] += bool(listed) or isinstance(value, list)
-        self.shapes["list in text"] += bool(listed)
-        self.shapes["code"] += _CODE.search(text[:1000]) is not None and not _is_prose(text)
-        self.shapes["long"] += len(split_words(text[:1000])) > _SHORT_WORDS
+            self.texts[cell.text] += 1
+        for shape in cell.shapes:
+            self.shapes[shape] += 1
 
     def are_mostly(self, shape: str) -> bool:
         """Whether over half of the cells have this shape."""

@@ -101,3 +101,16 @@ def test_memory_does_not_grow_with_the_prompts() -> None:
 
 def test_white_space_and_case_do_not_count() -> None:
     assert normalized("  Ｗrite\n\tA  LETTER ") == "write a letter"
+
+
+def test_only_stored_prompts_that_a_new_one_may_resemble_get_a_signature(monkeypatch):
+    rng, signed, bands = random.Random(0), [], NearIndex.bands
+    monkeypatch.setattr(NearIndex, "bands", lambda index, text: signed.append(text) or bands(index, text))
+    *texts, other = [" ".join(f"{rng.getrandbits(32):x}" for _ in range(60)) for _ in range(21)]
+    stored, new = list(map(prompt, texts)), [prompt(f"{texts[7]} please"), prompt(other)]
+    with Deduplicator(DedupOptions()) as dedup:
+        assert not any(dedup.check(each, is_stored=True) for each in stored)
+        dedup.expect(new)
+        near, kept = map(dedup.check, new)
+    assert near.detail == f"98% like {stored[7].prompt_id}" and kept is None
+    assert len(signed) == 3

@@ -93,7 +93,9 @@ def table_and_settings(rng):
 
     settings = {"chat": rng.choice([None, True, False]), "detect_columns": rng.random() < 0.7}
     if rng.random() < 0.5:
-        settings["prompt_template"] = rng.choice([f"{{{question}}}", f"Which team is it for? {{{question}}} "])
+        settings["prompt_template"] = rng.choice(
+            [f"{{{question}}}", f"Which team is it for? {{{question}}} "]
+        )
     elif rng.random() < 0.3:
         settings["columns"] = {"prompt": question}
     if target in names and rng.random() < 0.5:
@@ -109,13 +111,14 @@ def test_both_ways_give_the_same_rows_and_the_same_survey(tmp_path, monkeypatch)
         fast.append(record(*arguments))
         return fast[-1]
 
+    monkeypatch.setattr(PlainRows, "record", counted)
     for _ in range(100):
         rows, settings = table_and_settings(rng)
         path.write_text("".join(json.dumps(row) + "\n" for row in rows))
         source, prompts_only = PromptSource(path=str(path), **settings), rng.random() < 0.5
-        monkeypatch.setattr(PlainRows, "record", lambda *_: None)
-        expected = outcome(source, prompts_only)
-        monkeypatch.setattr(PlainRows, "record", counted)
+        with monkeypatch.context() as general:
+            general.setattr(PlainRows, "fits", lambda _: False)
+            expected = outcome(source, prompts_only)
         assert outcome(source, prompts_only) == expected, (settings, list(rows[0]))
     assert sum(each is not None for each in fast) > 300
 

@@ -101,7 +101,9 @@ class DrawnPromptStage(PromptStage):
     def _first_rows(self, snapshot: Artifact, order: _Order, draw: _Draw) -> Iterator[Prompt]:
         """The ids decide, so only the rows that are drawn become records."""
         draw.num_usable = snapshot.manifest().num_rows
-        placed = ((name, index) for index in range(snapshot.num_shards) for name in _shard_ids(snapshot, index))
+        placed = (
+            (name, index) for index in range(snapshot.num_shards) for name in _shard_ids(snapshot, index)
+        )
         drawn = heapq.nsmallest(self.size, placed, key=lambda each: order(each[0]))
         chosen = pa.array([name for name, _ in drawn], pa.string())
         for index in sorted({index for _, index in drawn}):

@@ -7,7 +7,6 @@ typed column, `NA`, `NaN` and `null` are None, and a later cell of another type 
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -52,13 +51,12 @@ class ColumnTypes:
 
     @cached_property
     def _types(self) -> dict[str, _Type]:
-        cells: dict[str, set[str]] = defaultdict(set)
+        possible: dict[str, list[_Type]] = {}
         for row in self._first_rows:
             for name, cell in row.items():
-                if cell is not None and (text := cell.strip()) not in _MISSING:
-                    cells[name].add(text)
-        return {name: kind for name, texts in cells.items() if (kind := _type_of(texts))}
-
-
-def _type_of(texts: set[str]) -> _Type | None:
-    return next((kind for kind in _TYPES if all(map(kind.pattern.fullmatch, texts))), None)
+                kinds = possible.get(name, _TYPES)
+                if kinds and cell is not None and (text := cell.strip()) not in _MISSING:
+                    possible[name] = [kind for kind in kinds if kind.pattern.fullmatch(text)]
+            if len(possible) == len(row) and not any(possible.values()):
+                break  # all columns are text
+        return {name: kinds[0] for name, kinds in possible.items() if kinds}

@@ -252,7 +252,9 @@ class Changes:
     def _is_stored(self, prompt: Prompt) -> bool:
         return prompt.prompt_id in self._head or prompt.prompt_id in self._promoted
 
-    def _announced(self, items: Iterator[Prompt | Failure], dedup: Deduplicator) -> Iterator[Prompt | Failure]:
+    def _announced(
+        self, items: Iterator[Prompt | Failure], dedup: Deduplicator
+    ) -> Iterator[Prompt | Failure]:
         """The same items. The new prompts come last, and if they are few, `dedup` learns of them in advance."""
         for item in items:
             if isinstance(item, Prompt) and not self._is_stored(item):
