@@ -35,6 +35,7 @@ from rayflow.sources.columns.winners import is_good
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
 from rayflow.sources.files.locate import read_rows, task_name
+from rayflow.sources.files.shared_rows import is_sharing
 from rayflow.sources.holdout import IN_OTHER_UNIT, Split, SplitKeys, in_range
 from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.metadata import json_value
@@ -42,6 +43,7 @@ from rayflow.sources.options import PromptSource, Role
 from rayflow.sources.prompt_template import fixed_texts
 from rayflow.sources.published import original_questions
 from rayflow.sources.row_reader import FIRST_ROWS, Look, RowReader, ignore
+from rayflow.sources.shared_reader import SharedReader
 
 DUPLICATES = {
     Prompt: "duplicate prompt",
@@ -195,6 +197,9 @@ def _records(
         elif record is GivenPrompt:
             log = LogReader(source, look, resolutions)
             rows = (_filtered(row, before) for _, row in log.rows(has_all_splits))
+        elif is_sharing() and source.layout.kind == "auto":
+            shared = SharedReader(source, look, record, resolutions)
+            rows = _unique(shared, record, seen, before, rewrite, has_all_splits)
         else:
             labelled = record is LabelledExample
             reader = RowReader(source, look, record is Prompt, labelled=labelled, resolutions=resolutions)
@@ -288,7 +293,7 @@ def _questions(source: PromptSource) -> Iterator[Question]:
 
 
 def _unique(
-    rows: RowReader,
+    rows: RowReader | SharedReader,
     record: type[Prompt],
     seen: IdSet,
     checks: Sequence[Check],

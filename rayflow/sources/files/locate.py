@@ -8,7 +8,7 @@ import re
 import tarfile
 import zipfile
 import zlib
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from functools import lru_cache, partial
 from itertools import takewhile
 from lzma import LZMAError
@@ -25,7 +25,7 @@ from rayflow.sources.files.delta import delta_version, snapshot
 from rayflow.sources.files.directories import data_in, files_of
 from rayflow.sources.files.hub import hub_data, is_on_hub
 from rayflow.sources.files.readers import doubt_of, values_of
-from rayflow.sources.files.shared_rows import shared
+from rayflow.sources.files.shared_rows import is_sharing, shared
 from rayflow.sources.files.splits import is_of_split
 from rayflow.sources.files.suffixes import FORMS, PACKED
 from rayflow.storage.bucket.path import Bucket
@@ -34,6 +34,9 @@ from rayflow.storage.paths import as_place, is_url, local
 
 if TYPE_CHECKING:
     from rayflow.sources.options import PromptSource
+
+_SHARED_ROWS = 25_000
+"""More than a survey reads. Checks that read on share their records instead (see `shared_reader`)."""
 
 
 class RawRow(NamedTuple):
@@ -152,13 +155,13 @@ def read_rows(source: PromptSource, keeps_empty: bool = False) -> Iterator[RawRo
         DataError: a file is not there, or cannot be read.
     """
     files = data_files(source)
-
-    def key() -> Hashable:
-        stamps = tuple((path, path.stat().st_size, path.stat().st_mtime_ns) for path in files)
-        return source.path, source.split, source.encoding, keeps_empty, stamps
-
     read = partial(_read_rows, source, files, keeps_empty)
-    yield from shared(key, read) if source.layout.kind == "auto" else read()  # a plugin may change its rows
+    if not is_sharing() or source.layout.kind != "auto":  # a plugin may change its rows
+        yield from read()
+        return
+    stamps = tuple((path, path.stat().st_size, path.stat().st_mtime_ns) for path in files)
+    key = source.path, source.split, source.encoding, keeps_empty, stamps
+    yield from shared(key, read, lambda row: len(repr(row.values)), _SHARED_ROWS)
 
 
 def _read_rows(source: PromptSource, files: list[Path], keeps_empty: bool) -> Iterator[RawRow]:

@@ -1,4 +1,4 @@
-"""Checks read a table many times, each from its first row. Within `sharing_rows`, they share one parse of it."""
+"""Checks read a table many times, each from its first row. Within `sharing_rows`, they share one reader."""
 
 from __future__ import annotations
 
@@ -8,24 +8,25 @@ from contextvars import ContextVar
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
-Row = TypeVar("Row", bound=tuple[Any, ...])
-MAX_CHARACTERS = 64 << 20
-"""Of all rows that are kept, as Python prints them. Rows beyond that are parsed again by each reader that needs them."""
-_ROW_OVERHEAD = 200
+Row = TypeVar("Row")
+MAX_BYTES = 160 << 20
+"""Of all rows that are kept, roughly. Each reader reads the later rows again."""
+_ROW_BYTES = 700
+"""What Python's objects add to a row's text."""
 
 
 class _Tables:
     def __init__(self) -> None:
         self.by_key: dict[Hashable, _Table[Any]] = {}
-        self.room = MAX_CHARACTERS
+        self.room = MAX_BYTES
 
 
 class _Table(Generic[Row]):
     """The first rows, and the reader that has stopped after them; None once a caller has taken that reader over."""
 
-    def __init__(self, read: Callable[[], Iterator[Row]]) -> None:
+    def __init__(self, rest: Iterator[Row]) -> None:
         self.first: list[Row] = []
-        self.rest: Iterator[Row] | None = read()
+        self.rest: Iterator[Row] | None = rest
         self.is_complete = False
 
 
@@ -42,29 +43,41 @@ def sharing_rows() -> Iterator[None]:
         _tables.reset(token)
 
 
-def shared(key: Callable[[], Hashable], read: Callable[[], Iterator[Row]]) -> Iterator[Row]:
-    """The rows of `read`, which are the same for the same key. Each ends with its values."""
-    if (tables := _tables.get()) is None:
-        return read()
-    if (name := key()) not in tables.by_key:
-        tables.by_key[name] = _Table(read)
-    return _rows(tables, tables.by_key[name], read)
+def is_sharing() -> bool:
+    """Whether the caller is within `sharing_rows`."""
+    return _tables.get() is not None
 
 
-def _rows(tables: _Tables, table: _Table[Row], read: Callable[[], Iterator[Row]]) -> Iterator[Row]:
-    place = 0
+def shared(
+    key: Hashable,
+    read: Callable[[], Iterator[Row]],
+    length: Callable[[Row], int],
+    max_rows: int | None = None,
+) -> Iterator[Row]:
+    """The rows of `read`, within `sharing_rows`.
+
+    Args:
+        key: the rows are the same for the same key.
+        read: starts at the first row.
+        length: of a row's text.
+        max_rows: that are kept.
+    """
+    tables, place = _tables.get() or _Tables(), 0
+    if key not in tables.by_key:
+        tables.by_key[key] = _Table(read())
+    table = tables.by_key[key]
     while True:
         if place == len(table.first):
             if table.is_complete:
                 return
             rest, table.rest = table.rest, None  # after an error, the next caller reads again and gets it too
-            if rest is None or tables.room <= 0:
+            if rest is None or tables.room <= 0 or place == max_rows:
                 yield from rest or islice(read(), place, None)
                 return
             if (row := next(rest, None)) is None:
                 table.is_complete = True
                 return
-            tables.room -= len(repr(row[-1])) + _ROW_OVERHEAD
+            tables.room -= length(row) + _ROW_BYTES
             table.first.append(row)
             table.rest = rest
         yield table.first[place]
