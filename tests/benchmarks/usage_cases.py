@@ -26,6 +26,7 @@ NOT_TIMED = {
     "merge": "its cost is that of the weights",
     "study": "it makes the runs that are timed here",
     "publish": "it needs the Hub",
+    "serve": "its cost is that of the server",
     **dict.fromkeys(("submit", "rayflow.submit", "logs", "cancel"), "it needs a cluster"),
 }
 
