@@ -19,4 +19,5 @@ def test_every_command_and_function_has_a_case_or_a_reason():
 
 def test_a_case_runs_at_two_sizes_with_its_floor(tmp_path):
     found = measure(CASES["read-csv"], tmp_path, scale=0.005)
-    assert found["rows"] == [50, 500] and found["ratio"] > 0
+    assert found["rows"] == [50, 500] and found["ratio"] is not None
+    assert len(found["seconds"]) == len(found["floor"]) == 2

@@ -1,9 +1,10 @@
 """Every command and Python function at a usual size and at ten times that, with a plain script as the floor.
 
 The figures are CPU seconds, including those of child processes. Each case first runs on a few rows, so that imports
-count as `startup` and not as work. The ratio is that of the larger size. Models are replaced by the fake engine and a
-tiny Llama, and everything runs in one process: `job` and `rounds` time real models and Ray. All other settings keep
-their defaults, or the values that `init` writes.
+count as `startup`. The ratio compares the seconds that the larger size adds, so it omits fixed costs. A round and a
+night have no ratio, since they should add none. Models are replaced by the fake engine and a tiny Llama, and all runs
+in one process: `job` and `rounds` time real models and Ray. Jobs sample 8 candidates of 32 tokens. The settings that
+concern speed keep their defaults, or the values that `init` writes.
 """
 
 from __future__ import annotations
@@ -67,12 +68,13 @@ def measure(case: Case, scratch: Path, scale: float = 1.0, profile: bool = False
             floors.append(_cpu_seconds(floor) if floor else 0.0)
     if profile:
         pstats.Stats(profiler, stream=sys.stderr).sort_stats("cumulative").print_stats("rayflow", 60)
+    growth, floor_growth = seconds[-1] - seconds[-2], max(floors[-1] - floors[-2], 1e-3)
     return {
         "rows": sizes[1:] if case.size else [],
         "startup": round(seconds[0], 2),
         "seconds": [round(each, 2) for each in seconds[1:]],
         "floor": [round(each, 3) for each in floors[1:]] if case.size else [],
-        "ratio": round(seconds[-1] / floors[-1], 1) if floors[-1] else None,
+        "ratio": round(growth / floor_growth, 1) if case.size and not case.is_constant else None,
     }
 
 

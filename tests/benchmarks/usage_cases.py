@@ -39,6 +39,11 @@ class Case:
     size: int
     prepare: Callable[[Project], Sides]
 
+    @property
+    def is_constant(self) -> bool:
+        """Whether the floor does the same work at both sizes."""
+        return self.prepare in (_round, _night)
+
 
 CASES: dict[str, Case] = {}
 
@@ -179,13 +184,12 @@ def _train_reward(project: Project) -> Sides:
 def _evaluate(project: Project) -> Sides:
     path = project.questions()
     settings = {
-        "policy": {"model": "fake"},
+        "policy": {"model": project.model},
         "name": "evaluation",
-        "model": "fake",
+        "model": project.model,
         "prompts": {"path": path},
         "sample": {"engine": "fake", "max_tokens": MAX_TOKENS},
         "rewards": {"words": REWARD},
-        "baseline": {"model": "other"},
         "compute": {"runner": "local"},
     }
 
