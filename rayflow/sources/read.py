@@ -35,7 +35,6 @@ from rayflow.sources.columns.winners import is_good
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
 from rayflow.sources.files.locate import read_rows, task_name
-from rayflow.sources.files.shared_rows import is_sharing
 from rayflow.sources.holdout import IN_OTHER_UNIT, Split, SplitKeys, in_range
 from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.metadata import json_value
@@ -197,7 +196,7 @@ def _records(
         elif record is GivenPrompt:
             log = LogReader(source, look, resolutions)
             rows = (_filtered(row, before) for _, row in log.rows(has_all_splits))
-        elif is_sharing() and source.layout.kind == "auto":
+        elif SharedReader.fits(source):
             shared = SharedReader(source, look, record, resolutions)
             rows = _unique(shared, record, seen, before, rewrite, has_all_splits)
         else:

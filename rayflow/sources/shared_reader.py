@@ -10,7 +10,7 @@ from rayflow.core.rows import Example, Failure, LabelledExample, Prompt
 from rayflow.sources.columns.canonical import Canonical
 from rayflow.sources.columns.resolution import Resolutions
 from rayflow.sources.files.locate import source_digest
-from rayflow.sources.files.shared_rows import shared
+from rayflow.sources.files.shared_rows import is_sharing, shared
 from rayflow.sources.options import PromptSource
 from rayflow.sources.row_reader import Look, RowReader, ignore
 
@@ -32,6 +32,11 @@ class SharedReader:
     ) -> None:
         self._source, self._look, self._record, self._resolutions = source, look, record, resolutions
         self.checks = ""
+
+    @staticmethod
+    def fits(source: PromptSource) -> bool:
+        """Only within `sharing_rows`, and not for a plugin's layout, whose rows its settings may not decide."""
+        return is_sharing() and source.layout.kind == "auto"
 
     def rows(self, has_all_splits: bool) -> Iterator[tuple[str, Prompt | Failure]]:
         """See `RowReader.rows`."""
