@@ -42,6 +42,7 @@ from rayflow.sources.options import PromptSource, Role
 from rayflow.sources.prompt_template import fixed_texts
 from rayflow.sources.published import original_questions
 from rayflow.sources.row_reader import FIRST_ROWS, Look, RowReader, ignore
+from rayflow.sources.shared_reader import SharedReader
 
 DUPLICATES = {
     Prompt: "duplicate prompt",
@@ -199,6 +200,9 @@ def _records(
         elif record is GivenPrompt:
             log = LogReader(source, look, resolutions)
             rows = (_filtered(row, before) for _, row in log.rows(has_all_splits))
+        elif SharedReader.fits(source):
+            shared = SharedReader(source, look, record, resolutions)
+            rows = _unique(shared, record, seen, before, rewrite, has_all_splits)
         else:
             labelled = record is LabelledExample
             reader = RowReader(source, look, record is Prompt, labelled=labelled, resolutions=resolutions)
@@ -302,7 +306,7 @@ def _questions(source: PromptSource) -> Iterator[Question]:
 
 
 def _unique(
-    rows: RowReader,
+    rows: RowReader | SharedReader,
     record: type[Prompt],
     seen: IdSet,
     checks: Sequence[Check],
@@ -316,7 +320,7 @@ def _unique(
             yield found
             continue
         name = _new_name(found, seen)
-        has_new_checks = bool(rows.checks) and _is_new(prompt_id(found.prompt_id, (), (rows.checks,)), seen)
+        has_new_checks = bool(rows.checks) and seen.add(prompt_id(found.prompt_id, (), (rows.checks,)))
         if name is not None:
             yield found if name == found.prompt_id else replace(found, prompt_id=name)
         elif has_new_checks:
@@ -327,22 +331,15 @@ def _unique(
             yield Failure(prompt_id=found.prompt_id, reason=DUPLICATES[record], detail=where)
 
 
-def _is_new(name: str, seen: IdSet) -> bool:
-    """Whether a name was not seen yet; it then is."""
-    before = len(seen)
-    seen.add(name)
-    return len(seen) > before
-
-
 def _new_name(made: Prompt, seen: IdSet) -> str | None:
     """The id of a row, which is then seen; None where it came before.
 
     Of rows with the same responses and other labels the first keeps the id without labels, which stored runs know
     it by: `verify --repair` writes prompts again, and later stages must find them.
     """
-    names = [made.prompt_id]
-    if isinstance(made, Example):
-        names.append(labelled_id(made.prompt_id, made.pairs, made.rewards))
+    if not isinstance(made, Example):
+        return made.prompt_id if seen.add(made.prompt_id) else None
+    names = [made.prompt_id, labelled_id(made.prompt_id, made.pairs, made.rewards)]
     new = [name for name in names if name not in seen]
     if names[-1] not in new:
         return None

@@ -9,7 +9,7 @@ import tarfile
 import zipfile
 import zlib
 from collections.abc import Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import takewhile
 from lzma import LZMAError
 from pathlib import Path, PurePath
@@ -25,6 +25,7 @@ from rayflow.sources.files.delta import delta_version, snapshot
 from rayflow.sources.files.directories import data_in, files_of
 from rayflow.sources.files.hub import hub_data, is_on_hub
 from rayflow.sources.files.readers import doubt_of, values_of
+from rayflow.sources.files.shared_rows import is_sharing, shared
 from rayflow.sources.files.splits import is_of_split
 from rayflow.sources.files.suffixes import FORMS, PACKED
 from rayflow.storage.bucket.path import Bucket
@@ -33,6 +34,9 @@ from rayflow.storage.paths import as_place, is_url, local
 
 if TYPE_CHECKING:
     from rayflow.sources.options import PromptSource
+
+_SHARED_ROWS = 25_000
+"""More than a survey reads. Checks that read on share their records instead (see `shared_reader`)."""
 
 
 class RawRow(NamedTuple):
@@ -151,6 +155,16 @@ def read_rows(source: PromptSource, keeps_empty: bool = False) -> Iterator[RawRo
         DataError: a file is not there, or cannot be read.
     """
     files = data_files(source)
+    read = partial(_read_rows, source, files, keeps_empty)
+    if not is_sharing() or source.layout.kind != "auto":  # a plugin may change its rows
+        yield from read()
+        return
+    stamps = tuple((path, path.stat().st_size, path.stat().st_mtime_ns) for path in files)
+    key = source.path, source.split, source.encoding, keeps_empty, stamps
+    yield from shared(key, read, lambda row: len(repr(row.values)), _SHARED_ROWS)
+
+
+def _read_rows(source: PromptSource, files: list[Path], keeps_empty: bool) -> Iterator[RawRow]:
     names: list[str] | None = None
     part = split_of_rows(source)
     for path, partition in zip(files, _partitions(source, files), strict=True):
