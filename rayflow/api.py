@@ -431,7 +431,7 @@ class Run:
             columns: those to return, in this order; all if None.
 
         Returns:
-            Tables of one schema, each with the rows of `compute.shard_size` prompts; one at a time is in memory.
+            Tables of one schema, each with the rows of one shard's prompts; one at a time is in memory.
 
         Raises:
             ArtifactError, ConfigError: as `pairs` and `candidates`, at once.

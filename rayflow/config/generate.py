@@ -58,12 +58,12 @@ class GenerateConfig(JobConfig):
     expect: AnswerFormat | None = None
     reward: RewardOptions = Field(default=None, validate_default=True)
     max_failed_fraction: float = Field(default=1.0, ge=0, le=1)
-    compute: ComputeOptions = ComputeOptions(shard_size=_SHARD_SIZE)
+    compute: ComputeOptions = ComputeOptions(min_shard_size=_SHARD_SIZE)
 
     @field_validator("compute", mode="before")
     @classmethod
     def _with_large_shards(cls, value: Any) -> Any:
-        return {"shard_size": _SHARD_SIZE, **value} if isinstance(value, dict) else value
+        return {"min_shard_size": _SHARD_SIZE, **value} if isinstance(value, dict) else value
 
     @model_validator(mode="after")
     def _fits(self) -> GenerateConfig:

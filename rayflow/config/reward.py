@@ -63,11 +63,11 @@ class RewardComputeOptions(ComputeOptions):
     """Workers and hardware, as for a run. The pools `encode`, `train` and `score` are used.
 
     Attributes:
-        shard_size: rows per shard, the unit of saving and resuming. Rows are quick here, so shards are larger than a
-            run's.
+        min_shard_size: rows per shard of a small job, where `shard_size` is unset. Rows are quick here, so shards are
+            larger than a run's.
     """
 
-    shard_size: int = Field(default=256, gt=0)
+    min_shard_size: int = Field(default=256, gt=0)
 
 
 class RewardConfig(JobConfig):

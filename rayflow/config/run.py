@@ -329,7 +329,10 @@ class ComputeOptions(Options):
             one process can do on one small machine is "local" (see `resident_workers`).
         address: a running Ray cluster: "auto" or host:port. If unset, Ray is started on this machine.
         shard_size: prompts per shard, the unit of saving and resuming. It is fixed once the prompts are stored.
-            With `source: given` and no reward, the default is 256.
+            If unset or null, shards grow with the job, up to 2,048 prompts: each worker gets at least 32 shards, and
+            a model needs at most a few minutes for one.
+        min_shard_size: prompts per shard of a small job, where `shard_size` is unset. With `source: given` and no
+            reward, the default is 256.
         sample: the actor pool that generates responses.
         encode: the actor pool that tokenizes responses from a dataset or from another model.
         score: the actor pool that computes rewards.
@@ -359,7 +362,8 @@ class ComputeOptions(Options):
 
     runner: Literal["ray", "local"] | None = "ray"
     address: str | None = None
-    shard_size: int = Field(default=8, gt=0)
+    shard_size: int | None = Field(default=None, gt=0)
+    min_shard_size: int = Field(default=8, gt=0)
     sample: PoolOptions = PoolOptions(in_flight=3)
     sources: dict[str, PoolOptions] = {}
     score: PoolOptions = PoolOptions(num_cpus=0.5)
@@ -635,7 +639,7 @@ class RunConfig(JobConfig):
         if isinstance(data, dict) and data.get("source") == "given":
             compute = data.get("compute", {})
             if data.get("reward") is None and isinstance(compute, dict):  # no model samples or scores
-                data = data | {"compute": {"shard_size": 256, **compute}}
+                data = data | {"compute": {"min_shard_size": 256, **compute}}
             return data | given_method(data)
         return data
 

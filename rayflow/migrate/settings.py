@@ -34,6 +34,7 @@ ADDED: Table = {
     "RetentionOptions": {"models": None},
     "RewardConfig": {"chat": _NO_CHAT},
     "ComputeOptions": {
+        "min_shard_size": 8,
         "sources": {},
         "resident_workers": "auto",
         "evaluate_on_trainers": False,
@@ -156,6 +157,7 @@ fingerprint, and no stage, table row or cached response has to be mapped.
 
 FORMER_DEFAULTS: Table = {
     "PromoteOptions": {"max_benchmark_drop": [0.01], "max_guard_rise": [0.05]},
+    "ComputeOptions": {"shard_size": [8, 256]},
     "EndpointOptions": {"timeout_s": [60.0]},
     "HttpOptions": {"max_retries": [5]},
     "PromptSource": {"split_rule": ["exact"]},

@@ -77,7 +77,8 @@ def _pool_of(config: RunConfig, source: Source) -> PoolOptions:
     pool = compute.sources.get(source.name)
     if pool is not None or not source.is_endpoint:
         return pool or compute.sample
-    in_flight = 1 + math.ceil(engine_needs(source.engine).num_concurrent / compute.shard_size)
+    shard_size = compute.shard_size or compute.min_shard_size
+    in_flight = 1 + math.ceil(engine_needs(source.engine).num_concurrent / shard_size)
     return PoolOptions(num_cpus=0.25, in_flight=in_flight)
 
 

@@ -18,6 +18,7 @@ from rayflow.errors import ConfigError, DataError
 from rayflow.results.held_out_reading import read_like
 from rayflow.sources.columns.names import KNOWN, standard
 from rayflow.sources.files.locate import read_rows
+from rayflow.sources.files.shared_rows import sharing_rows
 from rayflow.sources.logs.ratings import reward_column
 from rayflow.sources.prompt_template import template_fields, written_target
 from rayflow.sources.read import has_unread_ratings, read
@@ -113,6 +114,7 @@ class Fit:
         return max(1, min(most, round(10_000 / self.num_rows)))
 
 
+@sharing_rows()
 def fitted(table: Table, reward: str | None, folder: Path, required: Collection[str] = ()) -> Fit:
     """For a run.yaml in `folder`. Without a `reward`, the answers decide.
 

@@ -7,7 +7,7 @@ The commands call these functions with checked settings, and listen to their eve
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
 
@@ -45,6 +45,7 @@ from rayflow.results.run_models import with_run_models
 from rayflow.results.stored_config import begun_configs, keep_defaults
 from rayflow.rounds.configs import checked_rounds
 from rayflow.rounds.history import read_history
+from rayflow.sources.files.shared_rows import sharing_rows
 from rayflow.storage.files import read_json
 from rayflow.storage.paths import Place
 from rayflow.workflows.rounds import run_rounds
@@ -77,7 +78,7 @@ def run(
         RayflowError: see the stages.
     """
     command = Command(force, dry_run, only, until, retry_failed)
-    with announced_job(config, dry_run) as announcement:
+    with announced_job(config, dry_run) as announcement, sharing_rows() if dry_run else nullcontext():
         if not dry_run:
             ask_cluster(config.compute)
         config = _checked_settings(with_run_models(config))
