@@ -7,9 +7,9 @@ from typing import Any
 
 ROOT = Path(__file__).parents[1]
 NAVIGATION = {
-    "Start": "install classify-a-table train-on-a-reward run-a-week-of-nights learn-from-ratings train-on-gpus",
+    "Start": "install classify-a-table train-on-a-reward train-an-agent run-a-week-of-nights learn-from-ratings train-on-gpus",
     "Decide": "choose-a-method come-from-trl evidence limits-and-security",
-    "Prepare": "configure-a-project bring-data choose-a-model sample-responses",
+    "Prepare": "configure-a-project bring-data choose-a-model sample-responses use-tools",
     "Score": "write-a-reward verify-answers judge-responses train-a-reward-model",
     "Train": "train train-in-rounds read-the-verdict",
     "Use the result": "use-the-model compare-models inspect-and-resume troubleshoot",
