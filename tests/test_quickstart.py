@@ -62,7 +62,7 @@ def test_a_folder_to_start_from_holds_a_run_that_can_be_changed(
 
 
 def test_there_is_a_start_for_each_kind_of_reward():
-    assert set(FAMILIES["reward"]) <= set(get_args(Start))
+    assert set(FAMILIES["reward"]) - set(get_args(Start)) == {"environment"}, "which needs the user's class"
 
 
 @pytest.mark.parametrize("start", get_args(Start))

@@ -63,7 +63,8 @@ class GenerateConfig(JobConfig):
     @field_validator("compute", mode="before")
     @classmethod
     def _with_large_shards(cls, value: Any) -> Any:
-        return {"min_shard_size": _SHARD_SIZE, **value} if isinstance(value, dict) else value
+        is_open = isinstance(value, dict) and value.get("shard_size") is None
+        return {"min_shard_size": _SHARD_SIZE, **value} if is_open else value
 
     @model_validator(mode="after")
     def _fits(self) -> GenerateConfig:

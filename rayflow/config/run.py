@@ -638,7 +638,8 @@ class RunConfig(JobConfig):
             return data | default_method(data)
         if isinstance(data, dict) and data.get("source") == "given":
             compute = data.get("compute", {})
-            if data.get("reward") is None and isinstance(compute, dict):  # no model samples or scores
+            is_open = isinstance(compute, dict) and compute.get("shard_size") is None
+            if data.get("reward") is None and is_open:  # no model samples or scores
                 data = data | {"compute": {"min_shard_size": 256, **compute}}
             return data | given_method(data)
         return data

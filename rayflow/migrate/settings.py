@@ -52,6 +52,7 @@ ADDED: Table = {
         "validation": None,
     },
     "JobConfig": {"on_code_change": "stop", "notify": None, "budget": None},
+    "RewardComputeOptions": {"min_shard_size": 256},
     "NodeOptions": {"gpu": None, "memory_gib": None},
     "PromptOptions": {"train_range": None, "train_size": None, "evaluation_fraction": None},
     "RoundOptions": {

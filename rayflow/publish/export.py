@@ -90,7 +90,7 @@ def model_to_export(folder: Place) -> Place:
     if run is not None and trained_original(folder) is None:
         model = folder  # it may be that of an earlier training in this run
     if not (model / PROMPT_FORMAT).is_file():
-        report(plan)  # an earlier release, or an interrupted run, has not written it
+        report(plan)  # the report writes it, and a run may have ended before that
     inform(result_note(folder))
     warn(objection_to(plan.config.root), "Warning:")
     return model

@@ -33,7 +33,10 @@ def s3_server():
     """Its port. It ends with this process."""
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", _MOTO], env=os.environ | KEYS, **pipes) as server:
-        yield int(server.stdout.readline())
+        try:
+            yield int(server.stdout.readline())
+        finally:
+            server.kill()  # a fork of this process may still hold its standard input open
 
 
 def request(port, method, path, body=b"", headers=None):

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 from importlib.metadata import distribution
 from pathlib import Path
 
@@ -43,12 +44,7 @@ class Scripted:
         if self.options.pid_file:
             Path(self.options.pid_file).write_text(str(os.getpid()))
         asked, *said = self.tokenizer.decode(prompt_token_ids).split(OPENING)
-        episodes = (
-            json.JSONDecoder().raw_decode(asked.partition(" Play ")[2])[0] if " Play " in asked else [["a"]]
-        )
-        if len(said) > 1:
-            episodes = [each for each in episodes if said[0].startswith(each[0] + "<|im_end|>")]
-        texts = [episodes[i % len(episodes)][len(said) - 1] for i in range(sampling.num_candidates)]
+        texts = self.turns(asked, said, sampling.num_candidates)
         whole = [
             [*(i for c in text for i in self.tokenizer.encode(c)), self.tokenizer.eos_token_id]
             for text in texts
@@ -61,8 +57,28 @@ class Scripted:
             finish_reasons=tuple("stop" if len(each) <= sampling.max_tokens else "length" for each in whole),
         )
 
+    def turns(self, asked, said, count):
+        listed = asked.partition(" Play ")[2]
+        episodes = json.JSONDecoder().raw_decode(listed)[0] if listed else [["a"]]
+        if len(said) > 1:
+            episodes = [each for each in episodes if said[0].startswith(each[0] + "<|im_end|>")]
+        return [episodes[i % len(episodes)][len(said) - 1] for i in range(count)]
+
     def close(self):
         pass
+
+
+class Querying(Scripted):
+    """An agent for the project of `init --tools`. Its first candidate counts rightly, and it repeats the result."""
+
+    def turns(self, asked, said, count):
+        if len(said) > 1:
+            return [re.search(r"\[\((\d+),", said[0])[1]]
+        found = re.search(r"How many (\w+) orders from (\w+) are (\w+)", asked)
+        where = "product = '{}' AND city = '{}' AND status = '{}'".format(*found.groups()) if found else "0"
+        return [
+            call("run_sql", query=f"SELECT COUNT(*) + {i} FROM orders WHERE {where}") for i in range(count)
+        ]
 
 
 def job(directory, model, rows, environment, **settings):

@@ -17,6 +17,7 @@ from rayflow import demo_tickets
 from rayflow.results.reward_job import stored_rows
 from rayflow.rounds.history import read_history
 from tests.conftest import build_tiny_model, tiny_tokenizer
+from tests.environments.conftest import tool_model  # noqa: F401
 from tests.readme import GUIDES, ROOT
 
 
@@ -26,6 +27,13 @@ def shrink(path, model, sft):
     if "MiniLM" in settings.get("model", ""):
         settings["train"] |= {"learning_rate": 1e-3, "precision": "float32"}
         path.write_text(yaml.safe_dump(settings | {"model": model, "compute": {"runner": "local"}}))
+    if "granite" in settings.get("model", ""):
+        settings["sample"]["engine"] = {"kind": "tests.environments.scripted:Querying"}
+        settings["train"] |= {"learning_rate": 1e-5, "precision": "float32", "stay_close": 0}
+        settings["evaluate"]["drift"], settings["rounds"]["patience"] = None, 1
+        path.write_text(
+            yaml.safe_dump(settings | {"model": model, "reference": {}, "compute": {"runner": "local"}})
+        )
     if "SmolLM" not in settings.get("model", ""):
         return
     settings |= {"model": model, "compute": {"runner": "local"}}
@@ -52,6 +60,7 @@ def shrink(path, model, sft):
 def follow(tmp_path, monkeypatch, tiny_model):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=os.pathsep)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
 
     def execute(line, model, sft):
@@ -149,3 +158,14 @@ def test_a_week_of_nights(follow, tmp_path_factory):
     causes = [line.split()[-1] for line in Path("deployed.txt").read_text().splitlines()]
     assert causes == ["gate", "gate", "rollback", "hand"]
     assert "Returns" in {row["response"] for row in rows_of("nightly.csv")}
+
+
+@pytest.mark.slow
+def test_from_a_tool_to_an_agent(follow, tool_model):  # noqa: F811
+    follow("train-an-agent", model=tool_model)
+    summary = json.loads(Path("runs/agent/summary.json").read_text())
+    assert summary["episodes"] and summary["selection"]["num_prompts"] == 64
+    answers = [json.loads(line) for line in Path("answers.jsonl").read_text().splitlines()]
+    assert len(answers) == 60
+    counted = [row for row in answers if " are " in row["messages"][0]["content"]]
+    assert counted and all(row["response"] == row["target"] for row in counted)

@@ -12,7 +12,7 @@ import pytest
 from rayflow.config import PoolOptions, RunConfig
 from rayflow.core.options import KindOptions
 from rayflow.core.registry import resolve
-from rayflow.core.rows import Accepted, Endings, Failure, Scores, Texts
+from rayflow.core.rows import Accepted, Endings, Episodes, Failure, Scores, Texts
 from rayflow.core.schema import view
 from rayflow.core.seeds import derive
 from rayflow.pipeline.stages.select import SelectStage, text_keys
@@ -158,7 +158,7 @@ def test_of_copies_one_is_accepted_and_a_text_keyed_rule_takes_the_last_reward()
 def test_only_a_rule_that_needs_them_depends_on_texts() -> None:
     assert stage("top_k").inputs == ("score",) and stage("top_k").reads is Scores
     keyed = stage()
-    assert keyed.inputs == ("sample", "score") and keyed.reads is view(Scores, Endings, Texts)
+    assert keyed.inputs == ("sample", "score") and keyed.reads is view(Scores, Endings, Texts, Episodes)
 
 
 def test_a_whole_run_reads_texts_only_where_they_matter(

@@ -199,7 +199,8 @@ def test_comments_and_unused_variables_are_not_written(cell: Cell) -> None:
         ("x = eval('lambda: 1')", "has not kept the source"),
     ],
 )
-def test_an_error_says_what_to_write(source: str, message: str, cell: Cell) -> None:
+def test_an_error_says_what_to_write(source: str, message: str, cell: Cell, monkeypatch) -> None:
+    monkeypatch.setattr("sys.orig_argv", ["python"])  # pytest-xdist starts its workers with -c
     with pytest.raises(ConfigError, match=message):
         standalone(cell(f"{source}\ndef f(response): return x")["f"])
 
