@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
+from functools import cache, cached_property, partial
 from typing import Any
 
 import numpy as np
@@ -124,6 +125,11 @@ class Rollout:
     prompt_ids: np.ndarray
     seed: int
 
+    @cached_property
+    def _results(self) -> Callable[[tuple[str, ...], int, int], ToolResults]:
+        """Most candidates call the same tools, and share the rendering that finds where results begin."""
+        return cache(partial(ToolResults, self.tokenizer, self.chat, self.opening.start.tools))
+
     async def run(self, first: Generation) -> tuple[Generation, Said, list[SampledEpisode]]:
         """Continue the first turns, which one request has sampled. Each response's text is its final answer.
 
@@ -194,8 +200,8 @@ class Rollout:
             elif episode.num_turns + 1 == self.host.options.max_turns:
                 ending = "max_turns"
             elif not is_cut:
-                names = [call.name.encode(errors="replace").decode() for call in turn.calls]
-                results = ToolResults(self.tokenizer, self.chat, tools, names, number, int(ids[-1]))
+                names = tuple(call.name.encode(errors="replace").decode() for call in turn.calls)
+                results = self._results(names, number, int(ids[-1]))
         except (MalformedCallError, DataError) as error:
             if not is_cut:
                 ending, episode.num_calls = "malformed call", number

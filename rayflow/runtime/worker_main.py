@@ -29,6 +29,8 @@ def serve(channel: int, lifeline: int) -> None:
     os.set_inheritable(lifeline, False)
     _die_with_parent(lifeline)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    # A parent that ignores SIGCHLD passes that on, and every command that the target runs would seem to succeed.
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     with open(channel, "rb", closefd=False) as requests, open(channel, "wb", closefd=False) as replies:
 
         def reply(line: str) -> None:

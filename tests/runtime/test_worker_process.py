@@ -134,3 +134,12 @@ def test_a_child_stuck_in_c_dies_with_its_parent():
         child = int(parent.stderr.readline())
         parent.kill()
     assert ends(child)
+
+
+def test_a_commands_failure_is_seen_although_the_parent_ignores_its_children():
+    before = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    try:
+        with WorkerProcess("subprocess:call") as worker:
+            assert worker.call(["/bin/sh", "-c", "exit 3"]) == 3
+    finally:
+        signal.signal(signal.SIGCHLD, before)
