@@ -29,7 +29,7 @@ def sample_files() -> tuple[str, list[str]]:
     """The text of orders.csv, and the lines of the prompts in a fixed, shuffled order."""
     rng = random.Random(0)  # noqa: S311
     orders = [
-        Order(number, *map(rng.choice, (_CITIES, _PRODUCTS, _STATUSES)), rng.randint(1, 40))
+        Order(number, rng.choice(_CITIES), rng.choice(_PRODUCTS), rng.choice(_STATUSES), rng.randint(1, 40))
         for number in range(1001, 3001)
     ]
     table = "".join(",".join(map(str, row)) + "\n" for row in (Order._fields, *orders))

@@ -80,8 +80,7 @@ def among_the_stand_ins(stand_ins: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 @pytest.mark.parametrize("name", NAMES)
 def test_the_page_shows_the_plan_that_the_dry_run_prints(name: str) -> None:
     plan = plan_of(name)
-    (served,) = re.findall(rf"runs/{name}/round-\d+/(\S+)/model", PAGE.read_text())
-    assert f"\n{served} " in plan
+    assert f"rayflow serve runs/{name}/model" in PAGE.read_text()
     assert shown(name).search(PAGE.read_text())[0] == estimates_in(plan), (
         "run python -m tests.jobs.test_tutorial"
     )

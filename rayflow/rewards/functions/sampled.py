@@ -15,7 +15,7 @@ class SampledText(str):
     """An answer that knows how it was sampled. It is a string, so ensembles and chains pass it on unchanged."""
 
     thoughts: str = ""
-    token_ids: Sequence[int] | None = None
+    token_ids: np.ndarray | None = None
     episode: SampledEpisode | None = None
     start: EpisodeStart | None = None
 
