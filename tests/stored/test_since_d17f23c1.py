@@ -108,7 +108,8 @@ def test_a_continual_table_trains_its_served_model_on_the_new_rows(user):
     user.calls("refresh", "recipe.yaml", "--date", DAYS[2])
     night = nights.entries(RefreshFolder.open(Path("runs/recipe")))[-1]
     assert (night.table.computed, night.model.status, night.model.baseline) == (4, "promoted", served)
-    assert night.model.training.versions == [3] and all(row in rows("recipe") for row in stored)
+    # Delta version 3 has added the columns of episodes.
+    assert night.model.training.versions == [4] and all(row in rows("recipe") for row in stored)
 
 
 @pytest.mark.parametrize("model", ["labeller", "runs/labeller"])
