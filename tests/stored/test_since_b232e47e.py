@@ -85,10 +85,11 @@ def test_a_promoted_model_stays_in_service_and_is_trained_on_and_rolled_back_to(
     assert rayflow.refresh("promoted.yaml", date=DAYS[1], quiet=True).repeated
     night = rayflow.refresh("promoted.yaml", date=DAYS[2], quiet=True)
     assert (night.table.rows, night.table.computed, night.model.status) == (12, 4, "promoted")
-    assert stored["model"] in Path("runs/promoted/trained/version-3/config.yaml").read_text()
+    # Delta version 3 has added the columns of episodes.
+    assert stored["model"] in Path("runs/promoted/trained/version-4/config.yaml").read_text()
     user.calls("table", "runs/promoted", "--rollback-model")
     assert serving()["model"] == stored["model"]
-    assert Path("deployed.txt").read_text().split() == ["1", "2", "3", "2"]
+    assert Path("deployed.txt").read_text().split() == ["1", "2", "4", "2"]
 
 
 @pytest.mark.long
