@@ -55,14 +55,14 @@ def test_a_promoted_model_is_trained_on_as_before_until_one_line_switches_the_ta
     assert (night.table.computed, night.model.status, night.model.baseline) == (4, "promoted", served)
     assert all(row in rows("recipe") for row in stored)
     assert ("continual: {}" in said) == (not switch)
-    assert night.model.training.versions == ([3] if switch else None)
+    assert night.model.training.versions == ([4] if switch else None)
 
     def poor_ties(table):
         return [pair for row in table for pair in row["pairs"] if row["rewards"][pair[0]] == 1]
 
     trained = [
         row
-        for path in Path("runs/recipe/trained/version-3").glob("01-prompts/shards/*.parquet")
+        for path in Path("runs/recipe/trained/version-4").glob("01-prompts/shards/*.parquet")
         for row in pq.read_table(path).to_pylist()
     ]
     assert len(trained) <= 8 if switch else len(trained) == 12
