@@ -107,8 +107,8 @@ def test_a_round_whose_first_step_overshoots_is_scaled_back_before_it_is_measure
 
     monkeypatch.setattr("rayflow.training.step_size._FIRST_FACTOR", 2000.0)
     overrides = {"rounds.num": 2, "train.batch_size": 64, "evaluate.drift": None}
-    run = rayflow.run(settings, overrides, quiet=True)
-    (train,) = run.folder.glob("round-1/*-train")
+    rayflow.run(settings, overrides, quiet=True)
+    (train,) = Path(settings["runs_dir"]).glob("*/round-1/*-train")
     scale, (step,) = (
         read_json(train / "manifest.json")["extra"][STEP_SCALE],
         read_metrics(train / "metrics.jsonl"),

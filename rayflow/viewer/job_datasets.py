@@ -8,6 +8,7 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from itertools import accumulate
 
+import numpy as np
 import pyarrow as pa
 
 from rayflow.core import formatting as words
@@ -308,5 +309,5 @@ def _columns(table: pa.Table, place: int) -> Columns:
         [name for name in row.column_names if name.endswith("token_ids")]
     ).to_pylist()
     if "token_ids" in row.column_names:
-        columns["num_tokens"] = [num_sampled(ids.values.to_numpy()) for ids in row["token_ids"][0]]
+        columns["num_tokens"] = [num_sampled(np.array(ids)) for ids in row["token_ids"][0].as_py()]
     return columns
