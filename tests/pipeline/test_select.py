@@ -175,12 +175,10 @@ def test_a_whole_run_reads_texts_only_where_they_matter(
     rule = {"kind": "top_k", "num_accepted": 4}
     texts = frozenset({"prompt_id", "rewards", "finish_reasons", "responses"})
     plain, _ = run_data(RunConfig.model_validate({**settings, "select": rule}))
-    assert ("sample", texts | {"episodes", "episode_start"}) not in read and (
-        "sample",
-        texts - {"responses"},
-    ) in read
+    whole = texts | {"episodes", "episode_start"}
+    assert ("sample", whole) not in read and ("sample", texts - {"responses"}) in read
     keyed, _ = run_data(RunConfig.model_validate({**settings, "name": "keyed"}))
-    assert ("sample", texts | {"episodes", "episode_start"}) in read
+    assert ("sample", whole) in read
     for sampled, chosen in zip(tables(keyed)["sample"], tables(keyed)["select"], strict=True):
         accepted = [sampled["responses"][i] for i in chosen["accepted"]]
         assert len(set(accepted)) == len(accepted)
