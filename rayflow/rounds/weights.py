@@ -44,6 +44,8 @@ def scale_back(plan: Plan, runner: Runner) -> bool:
     """
     config, train = plan.config, plan.artifacts["train"]
     assert isinstance(config, RunConfig)
+    if not train.committed:
+        return False
     extra = train.manifest().extra
     # A model that has answered held-out prompts may have been kept, and must stay as it is.
     sampled = (name for name in plan.dependents(["train"]) if plan.stages[name].role.task == "sample")
