@@ -41,7 +41,10 @@ def shrink(path, model, sft):
     settings["sample"]["engine"] = {"kind": "transformers", "dtype": "float32"}
     settings["train"] |= {"learning_rate": 3e-3, "precision": "float32"}
     if settings.get("source") == "targets":
-        settings["train"] |= {"num_epochs": 20} | sft  # it starts from random weights
+        training = dict(sft)
+        if "evaluation_fraction" in training:
+            settings["prompts"]["evaluation_fraction"] = training.pop("evaluation_fraction")
+        settings["train"] |= {"num_epochs": 20} | training  # it starts from random weights
     elif "warm_up" in settings["rounds"]:
         settings["sample"]["engine"] = {"kind": "tests.jobs.sql_engine:SqlEngine"}
         settings["train"]["learning_rate"] = 1e-5
@@ -88,6 +91,17 @@ def follow(tmp_path, monkeypatch, tiny_model):
     return follow
 
 
+@pytest.fixture
+def words_model(tmp_path_factory):
+    """A gain of one team in six needs an accurate model. From single letters, the tiny one gets only 77% right."""
+    folder = tmp_path_factory.mktemp("words")
+    with contextlib.chdir(folder):
+        demo_tickets.main()
+    texts = [cell for path in sorted(folder.rglob("*.csv")) for row in rows_of(path) for cell in row.values()]
+    build_tiny_model(folder / "model", tokenizer=tiny_tokenizer(texts, vocab_size=1000))
+    return str(folder / "model")
+
+
 def rows_of(path):
     with open(path, encoding="utf-8-sig", newline="") as file:
         return list(csv.DictReader(file))
@@ -117,8 +131,10 @@ def test_from_a_table_to_answers(follow):
 
 
 @pytest.mark.long
-def test_the_readmes_commands_lead_to_a_deployed_model(follow):
-    follow("README.md", skipped=("bash ", "rayflow submit", "compute:"))  # installations, and a cluster
+def test_the_readmes_commands_lead_to_a_deployed_model(follow, words_model):
+    skipped = ("bash ", "rayflow submit", "compute:")  # installations, and a cluster
+    # On the usual 46 held-out rows, the tiny model's few errors would decide the gate, and they differ between CPUs.
+    follow("README.md", skipped, words_model, num_epochs=30, learning_rate=1e-3, evaluation_fraction=0.4)
     assert len(rows_of("answers.csv")) == 50
     assert Path(Path("deployed.txt").read_text().strip(), "config.json").exists()
 
@@ -147,14 +163,8 @@ def test_from_ratings_to_a_retrained_reward(follow, capsys):
 
 
 @pytest.mark.slow
-def test_a_week_of_nights(follow, tmp_path_factory):
-    # A gain of one team in six needs an accurate model. From single letters, the tiny one gets only 77% right.
-    folder = tmp_path_factory.mktemp("words")
-    with contextlib.chdir(folder):
-        demo_tickets.main()
-    texts = [cell for path in sorted(folder.rglob("*.csv")) for row in rows_of(path) for cell in row.values()]
-    build_tiny_model(folder / "model", tokenizer=tiny_tokenizer(texts, vocab_size=1000))
-    follow("run-a-week-of-nights", model=str(folder / "model"), num_epochs=30, learning_rate=1e-3)
+def test_a_week_of_nights(follow, words_model):
+    follow("run-a-week-of-nights", model=words_model, num_epochs=30, learning_rate=1e-3)
     causes = [line.split()[-1] for line in Path("deployed.txt").read_text().splitlines()]
     assert causes == ["gate", "gate", "rollback", "hand"]
     assert "Returns" in {row["response"] for row in rows_of("nightly.csv")}
