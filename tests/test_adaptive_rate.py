@@ -1,14 +1,11 @@
 """A job that names no learning rate, from its configuration to its stored result."""
 
-from pathlib import Path
-
 import pytest
 
 import rayflow
 from rayflow.config import load_config, override
 from rayflow.migrate.defaults import kept_settings
 from rayflow.rounds.configs import round_config
-from rayflow.rounds.weights import STEP_SCALE, overshoot_scale
 from rayflow.storage.files import read_json
 from rayflow.training.metrics import PEAK_RATE, TARGET_KL, TASK_KL, read_metrics
 from tests.rounds.scripted import scripted_job
@@ -88,34 +85,12 @@ def test_a_choice_among_averages_trains_once_and_names_the_rate_that_it_took(set
     assert len(rates) == 1 and rates.pop() == pytest.approx(read_metrics(training)[-1][PEAK_RATE], rel=0.05)
 
 
-@pytest.mark.parametrize(
-    ("kl", "target", "more", "scale"),
-    [
-        (41.8, 1.96, {}, 0.21),
-        (7.0, 1.96, {}, None),
-        (3.0, 0.01, {}, None),
-        (41.8, 1.96, {STEP_SCALE: 0.21}, None),
-    ],
-)
-def test_only_a_large_overshoot_is_scaled_back_and_only_once(kl, target, more, scale):
-    assert overshoot_scale({"last": {TASK_KL: kl, TARGET_KL: target}} | more) == scale
-
-
 @pytest.mark.long
-def test_a_round_whose_first_step_overshoots_is_scaled_back_before_it_is_measured(settings, monkeypatch):
-    from safetensors.torch import load_file
-
-    monkeypatch.setattr("rayflow.training.step_size._FIRST_FACTOR", 2000.0)
-    overrides = {"rounds.num": 2, "train.batch_size": 64, "evaluate.drift": None}
-    rayflow.run(settings, overrides, quiet=True)
-    (train,) = Path(settings["runs_dir"]).glob("*/round-1/*-train")
-    scale, (step,) = (
-        read_json(train / "manifest.json")["extra"][STEP_SCALE],
-        read_metrics(train / "metrics.jsonl"),
-    )
-    before, after = (
-        load_file(Path(each, "model.safetensors")) for each in (settings["model"], train / "model")
-    )
-    # Adam's first step moves a weight by the rate.
-    moved = max(float((after[name] - before[name]).abs().max()) for name in before)
-    assert scale < 0.1 and moved == pytest.approx(scale * step["learning_rate"], rel=0.02)
+@pytest.mark.parametrize("runner", ["local", pytest.param("ray", marks=pytest.mark.slow)])
+def test_a_run_whose_first_step_overshoots_begins_again_and_ends_near_its_target(settings, runner):
+    overrides = {"train.target_kl": 2e-5, "compute.runner": runner}
+    run = rayflow.run(settings | {"rounds": {}}, overrides, quiet=True)
+    (train,) = run.folder.glob("*-train")
+    first, *_, last = read_metrics(train / "metrics.jsonl")
+    assert 0 < read_json(train / "rate-cuts.json")["cuts"][0] < 0.25
+    assert first[TASK_KL] < last[TARGET_KL] / 4 and 0.25 < last[TASK_KL] / last[TARGET_KL] < 2

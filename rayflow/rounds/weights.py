@@ -1,18 +1,16 @@
-"""What happens to a round's weights after training: they may be scaled back, and are later deleted."""
+"""What happens to a round's weights after training: they are scaled back into the drift limit, and later deleted."""
 
 from __future__ import annotations
 
 import math
 import secrets
-from collections.abc import Mapping
 from dataclasses import asdict
 from functools import partial
-from typing import Any
 
 from rayflow.config import RunConfig
 from rayflow.core.events import inform
 from rayflow.errors import ArtifactError
-from rayflow.models.resolve import CHECKSUMS, resolve_model
+from rayflow.models.resolve import CHECKSUMS
 from rayflow.pipeline.plan import Plan, stored_stages
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.runners.base import Runner
@@ -23,7 +21,6 @@ from rayflow.rounds.history import History
 from rayflow.storage.artifact import WHOLE_BY, Artifact
 from rayflow.storage.files import read_json, write_json
 from rayflow.storage.paths import Place, delete, forget_local, move
-from rayflow.training.metrics import TARGET_KL, TASK_KL
 
 DELETED = "model-deleted.txt"
 """In a train stage, in place of its model."""
@@ -31,86 +28,40 @@ _SCALED, _SCALING = "scaled-model", "scaling.json"
 _TARGET = 0.9
 """Of the limit. Drift falls only roughly with the square of the scale."""
 _MAX_SCALINGS = 3
-STEP_SCALE = "step_scale"
-_MAX_OVERSHOOT = 4.0
-"""Times the target KL, which is twice the intended distance."""
 
 
 def scale_back(plan: Plan, runner: Runner) -> bool:
-    """Shrink an update that has passed its target KL by far, or the drift limit. True if drift must be measured again.
+    """Move a model that has passed the drift limit towards the original. True if its drift must be measured again.
 
-    For drift, the job's entire update is scaled, and not only this round's: at the limit, that one alone would shrink
-    to nothing.
+    The job's entire update is scaled, and not only this round's: at the limit, that one alone would shrink to nothing.
     """
-    config, train = plan.config, plan.artifacts["train"]
-    assert isinstance(config, RunConfig)
-    if not train.committed:
-        return False
-    extra = train.manifest().extra
-    # A model that has answered held-out prompts may have been kept, and must stay as it is.
-    sampled = (name for name in plan.dependents(["train"]) if plan.stages[name].role.task == "sample")
-    is_measured = any(
-        plan.artifacts[name].committed and plan.stages[name].role.purpose != "drift" for name in sampled
-    )
-    if (
-        not is_measured
-        and (scale := overshoot_scale(extra))
-        and _average(plan, runner, resolve_model(config.model), scale, {STEP_SCALE: scale})
-    ):
-        inform(
-            f"The training moved the model far beyond its target KL, so its update is multiplied by {scale:g}."
-        )
-        return True
-    limit, drift = config.limits.max_drift, mean_kl(plan.artifacts)
-    if limit is None or drift is None or drift <= limit or extra.get("num_scalings", 0) >= _MAX_SCALINGS:
-        return False
-    scale = _root(_TARGET * limit / drift)
-    scaling = {
-        "scale": round(scale * extra.get("scale", 1.0), 4),
-        "unscaled_drift": extra.get("unscaled_drift", drift),
-        "num_scalings": extra.get("num_scalings", 0) + 1,
-        "drift_seconds": extra.get("drift_seconds", 0.0) + plan.artifacts[POLICY_KL].manifest().seconds,
-    }
-    return _average(plan, runner, drift_start(config), scale, scaling)
-
-
-def overshoot_scale(extra: Mapping[str, Any]) -> float | None:
-    """What brings an adaptive training back to its target, by its manifest; None if it is near enough, or scaled.
-
-    The first step's rate is a guess, which later steps cannot take back. A small KL may be mostly rounding noise.
-    """
-    last = extra.get("last") or {}
-    kl, target = last.get(TASK_KL), last.get(TARGET_KL)
-    if (
-        STEP_SCALE in extra
-        or "scale" in extra
-        or not (kl and target)
-        or kl <= _MAX_OVERSHOOT * max(target, 1.0)
-    ):
-        return None
-    return _root(target / kl)
-
-
-def _root(fraction: float) -> float:
-    """The scale that leaves this fraction of a KL."""
-    return max(0.01, math.floor(100 * math.sqrt(fraction)) / 100)
-
-
-def _average(plan: Plan, runner: Runner, start: str, scale: float, noted: dict[str, Any]) -> bool:
-    """Move the trained model towards `start`, and add `noted` to its manifest. False if the two cannot be averaged."""
     from rayflow.training.averaging import why_not_averaged, write_average
 
-    folder = plan.artifacts["train"].folder
-    model = folder / "model"
-    with open_run(plan.config):
+    config, train = plan.config, plan.artifacts["train"]
+    assert isinstance(config, RunConfig)
+    limit, drift, model = config.limits.max_drift, mean_kl(plan.artifacts), train.folder / "model"
+    if limit is None or drift is None or drift <= limit:
+        return False
+    extra = train.manifest().extra
+    if extra.get("num_scalings", 0) >= _MAX_SCALINGS:
+        return False
+    scale = max(0.01, math.floor(100 * math.sqrt(_TARGET * limit / drift)) / 100)
+    with open_run(config):
         try:
             runner.start([])
-            average = partial(write_average, start, model, scale, folder / _SCALED)
+            start = drift_start(config)
+            average = partial(write_average, start, model, scale, train.folder / _SCALED)
             if runner.beside_trainers(lambda log: why_not_averaged(start, model) or average(log), inform):
                 return False
         finally:
             runner.stop()
-        write_json(folder / _SCALING, noted)
+        scaling = {
+            "scale": round(scale * extra.get("scale", 1.0), 4),
+            "unscaled_drift": extra.get("unscaled_drift", drift),
+            "num_scalings": extra.get("num_scalings", 0) + 1,
+            "drift_seconds": extra.get("drift_seconds", 0.0) + plan.artifacts[POLICY_KL].manifest().seconds,
+        }
+        write_json(train.folder / _SCALING, scaling)
     finish_scaling(plan)
     return True
 

@@ -29,6 +29,7 @@ class TrainJob:
         orders: in how many orders the file holds each item, one after the other and alike in their loss units; an
             epoch trains on one of them, drawn anew by (seed, epoch).
         memory_limit: the largest memory settings to use, after a GPU ran out of memory (see `out_of_memory`).
+        rate_cuts: the factors of the guessed adaptive rate, one for each first step that overshot (see `overshoot`).
         ordinary_path: Parquet file of `StartResponse` rows, for `options.stay_close`.
         trial_save: whether to save and read back the model before the first step (see `loop.try_to_save`).
     """
@@ -42,6 +43,7 @@ class TrainJob:
     objective: Objective = "policy"
     orders: int = 1
     memory_limit: MemorySettings | None = None
+    rate_cuts: tuple[float, ...] = ()
     ordinary_path: Place | None = None
     fused_layers: FusedLayers = "auto"
     trial_save: bool = True
@@ -75,6 +77,11 @@ class TrainJob:
     def memory_limit_path(self) -> Place:
         """`memory_limit`, kept for a later command that resumes this training."""
         return as_place(self.output_dir) / "memory-limit.json"
+
+    @property
+    def rate_cuts_path(self) -> Place:
+        """`rate_cuts`, kept for a later command that resumes this training."""
+        return as_place(self.output_dir) / "rate-cuts.json"
 
     @property
     def saving_progress_path(self) -> Place:

@@ -48,6 +48,7 @@ def train(
         DataError: there is nothing to train on, or a group exceeds the model's context.
         ModelError: the model cannot be loaded, or the saved model is not the trained one (see `read_back`).
         StageError: the loss is not finite; it names the step and the prompts.
+        OvershootError: the first step at an adaptive rate went too far; it holds the correction (see `overshoot`).
         GpuMemoryError: a GPU ran out of memory; it holds the settings to try next (see `out_of_memory`).
     """
     job = replace(job, options=job.options.model_copy(update={"precision": job.precision}))

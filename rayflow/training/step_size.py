@@ -6,7 +6,8 @@ first steps have moved the policy, and scales the rest of its schedule.
 The KL is summed over a response. It is measured on 8 to 32 of the prompts that train last, after each of the first
 four steps and about 16 times later, with one forward pass each time. The first step takes a quarter of the search's
 guess, and the rate stays below 32 times that guess. A training run of four or five steps can end far short of its
-target, if its first step has moved the policy more than the later steps do.
+target, if its first step has moved the policy more than the later steps do. If that step alone passes twice the target,
+the training begins again from a lower guess (see `overshoot`), at most three times.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from rayflow.training.dataset import TrainingGroup
 from rayflow.training.job import TrainJob
 from rayflow.training.memory import model_size
 from rayflow.training.metrics import PEAK_RATE, TARGET_KL, TASK_KL, Metrics
+from rayflow.training.overshoot import OvershootError
 from rayflow.training.pack import Batch, pack
 from rayflow.training.search import first_rate
 
@@ -33,6 +35,8 @@ _MAX_CHANGE, _MAX_RISE = 8.0, 2.0
 """Of the rate, after one measurement. The second bound applies above the guessed rate."""
 _FACTORS = (1e-3, 32.0)
 """The upper bound holds a loss that has reached its minimum, which no rate would move any further."""
+_MAX_OVERSHOOT, _MAX_RESTARTS = 2.0, 3
+"""The first is a multiple of the target. A KL that no lower rate removes is rounding noise, so restarts must end."""
 _EARLY_STEPS, _NUM_CHECKS = 4, 16
 _RESPONSES, _POSITIONS = 2, 256
 """Of one prompt that are measured. The positions bound the memory of their logits."""
@@ -89,9 +93,11 @@ class StepSize:
     Args:
         schedule: each step's rate before scaling.
         target: the KL after the last step.
+        may_restart: whether `check_first_step` raises.
     """
 
-    def __init__(self, schedule: Sequence[float], target: float) -> None:
+    def __init__(self, schedule: Sequence[float], target: float, may_restart: bool = False) -> None:
+        self._may_restart = may_restart
         self._schedule, self._target, self._peak = schedule, target, max(schedule)
         self._factor = _FIRST_FACTOR
         self._rates = self._scheduled = 0.0
@@ -107,6 +113,13 @@ class StepSize:
         total = len(self._schedule)
         is_early = number < _EARLY_STEPS or number.bit_count() == 1
         return is_early or number == total or number % max(2, total // _NUM_CHECKS) == 0
+
+    def check_first_step(self, kl: float) -> None:
+        """Raise `OvershootError` if this KL is far beyond the target, with the rate that would have been right."""
+        if self._may_restart and kl > _MAX_OVERSHOOT * self._target:
+            # The only step of a training goes all the way. The first of several leaves most of it to the others.
+            share = 1.0 if len(self._schedule) == 1 else _FIRST_FACTOR
+            raise OvershootError.of(kl, self._target, share * math.sqrt(self._target / kl))
 
     def record(self, number: int, kl: float | None) -> Metrics:
         """Take note of a finished step, and of the KL if it was measured. Returns the step's metrics."""
@@ -146,7 +159,8 @@ def step_size_of(job: TrainJob, num_steps: int, entropy: float) -> StepSize:
     A sure policy has little to gain and much to lose, and a long response has more tokens that may change.
     """
     size = model_size(job.model_path)
-    guess = first_rate(job.options, size.parameters if size else 1e9, num_steps)
+    guess = first_rate(job.options, size.parameters if size else 1e9, num_steps) * math.prod(job.rate_cuts)
     guessed = job.options.model_copy(update={"learning_rate": guess})
     schedule = [learning_rate(guessed, step, num_steps) for step in range(num_steps)]
-    return StepSize(schedule, job.options.target_kl * math.sqrt(max(entropy, 1.0)))
+    target = job.options.target_kl * math.sqrt(max(entropy, 1.0))
+    return StepSize(schedule, target, may_restart=len(job.rate_cuts) < _MAX_RESTARTS)

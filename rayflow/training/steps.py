@@ -173,7 +173,7 @@ class Steps:
             raise _not_finite("loss", number, self.groups, wrong or plan.groups)
         if not np.isfinite(norm):
             raise _not_finite("gradient norm", number, self.groups, plan.groups)
-        moved = control.record(number, self._task_kl() if control.is_due(number) else None) if control else {}
+        moved = self._measure_step(control, number) if control else {}
         return averages(totals, time.monotonic() - started, self.objective) | {
             **part_means(totals, self.part_units, units),
             # A worker without groups of its own has not seen whether the loss has metrics.
@@ -186,6 +186,12 @@ class Steps:
             "step": number,
             "epoch": number / self.per_epoch,
         }
+
+    def _measure_step(self, control: StepSize, number: int) -> Metrics:
+        kl = self._task_kl() if control.is_due(number) else None
+        if number == 1 and kl is not None:
+            control.check_first_step(kl)
+        return control.record(number, kl)
 
     def _token_weight(
         self, members: Sequence[int], batch: GlobalBatch, values: torch.Tensor, units: Mapping[str, int]

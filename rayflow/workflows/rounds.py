@@ -232,8 +232,7 @@ class RoundLoop:
         stages = [name for name in round_.wanted if name not in measuring]
         self._run(round_, stages, self._budget.checker(plan, round_.seconds))
         while not self.job.history.continues_harm and scale_back(plan, self.runner(plan.config)):
-            if POLICY_KL in round_.wanted:
-                self._run(round_, [POLICY_KL])
+            self._run(round_, [POLICY_KL])
 
     def _measure(self, round_: _Round) -> Result | None:
         """None if the command runs only a part of the round."""

@@ -13,6 +13,7 @@ from rayflow.training.checkpoints import FolderStore
 from rayflow.training.dataset import GroupFile
 from rayflow.training.loop import train
 from rayflow.training.metrics import PEAK_RATE, TARGET_KL, TASK_KL, read_metrics
+from rayflow.training.overshoot import OvershootError, train_within_target
 from rayflow.training.step_size import StepSize, TaskKl
 from rayflow.training.steps import Steps
 from tests.training.helpers import random_branches, reproducible, small_job, tiny_model_of, write_groups_of
@@ -78,6 +79,28 @@ def run(job, on_step=None):
 def test_a_training_ends_near_its_target(tiny_model, groups, tmp_path, options):
     *_, last = run(adaptive_job(tiny_model, groups, tmp_path, num_epochs=4, **options))
     assert last[TASK_KL] == pytest.approx(last[TARGET_KL], rel=0.25)
+
+
+@pytest.mark.parametrize(
+    "options", [{"num_epochs": 2}, {"batch_size": 32}], ids=["several steps", "one step"]
+)
+def test_a_first_step_that_overshoots_is_taken_again(tiny_model, groups, tmp_path, monkeypatch, options):
+    monkeypatch.setattr("rayflow.training.step_size.first_rate", lambda *_: 0.1)
+    job, messages = adaptive_job(tiny_model, groups, tmp_path, **options), []
+    lines = train_within_target(job, run, messages.append)
+    assert "Training begins again" in messages[0]
+    assert 0.5 < lines[-1][TASK_KL] / lines[-1][TARGET_KL] < 2
+    # A later command resumes with the same rates.
+    cuts = train_within_target(job, lambda job: job.rate_cuts, messages.append)
+    assert len(cuts) == len(messages)
+
+
+def test_a_kl_that_no_rate_removes_ends_the_restarts(tiny_model, groups, tmp_path, monkeypatch):
+    monkeypatch.setattr(TaskKl, "__call__", lambda _: 1.0)
+    job, messages = adaptive_job(tiny_model, groups, tmp_path), []
+    with pytest.raises(OvershootError, match="KL of 1,"):
+        run(job)
+    assert train_within_target(job, run, messages.append) and len(messages) == 3
 
 
 def test_a_stopped_training_resumes_with_the_same_rates(tiny_model, groups, tmp_path):

@@ -51,12 +51,13 @@ from rayflow.pipeline.stages.validation import Validation
 from rayflow.storage.artifact import Artifact, each_shard
 from rayflow.storage.files import replacing
 from rayflow.storage.paths import Place
-from rayflow.training.metrics import PEAK_RSS
+from rayflow.training.metrics import PEAK_RSS, Metrics
 from rayflow.training.options import Objective, TrainOptions
 
 if TYPE_CHECKING:
     from rayflow.training.dataset import TrainingGroup
     from rayflow.training.job import TrainJob
+    from rayflow.training.out_of_memory import OnStep
 
 
 _NOTHING_TO_TRAIN_ON = {
@@ -206,6 +207,7 @@ class TrainStage(WholeStage):
         """`steps_before` counts the steps of a search's earlier trainings."""
         from rayflow.training.memory_settings import MemorySettings
         from rayflow.training.out_of_memory import train_within_memory
+        from rayflow.training.overshoot import train_within_target
 
         with StepProgress(total, context.artifact, job.time_left_path) as progress:
 
@@ -214,11 +216,11 @@ class TrainStage(WholeStage):
                 progress.update(metrics)
                 emit(OptimizerStep(metrics | {"step": steps_before + metrics["step"]}))
 
-            history = train_within_memory(
-                job,
-                lambda job, on_step: context.runner.train(job, self.pool, self.max_restarts, on_step),
-                on_step,
-                inform,
+            def once(job: TrainJob, on_step: OnStep) -> list[Metrics]:
+                return context.runner.train(job, self.pool, self.max_restarts, on_step)
+
+            history = train_within_target(
+                job, lambda job: train_within_memory(job, once, on_step, inform), inform
             )
         settings = MemorySettings.read(job.memory_path)
         return {

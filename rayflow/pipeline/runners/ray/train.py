@@ -64,6 +64,7 @@ from rayflow.storage.paths import Place, as_place, delete, poll_seconds
 from rayflow.training.bucket_checkpoints import BucketStore
 from rayflow.training.metrics import Metrics, MetricsTail, read_metrics
 from rayflow.training.out_of_memory import GpuMemoryError
+from rayflow.training.overshoot import OvershootError
 
 if TYPE_CHECKING:
     from rayflow.training.job import TrainJob
@@ -253,7 +254,7 @@ def _worker(config: dict[str, Any]) -> None:
         train(job, backend, GrowingStore(store, *config["missing"]))
 
 
-_FINAL = (BudgetError, ConfigError, DataError, DivergedError, MissingPackageError, ModelError)
+_FINAL = (BudgetError, ConfigError, DataError, DivergedError, MissingPackageError, ModelError, OvershootError)
 """What no further try changes."""
 
 
