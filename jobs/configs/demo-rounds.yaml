@@ -23,7 +23,7 @@ sample:
   temperature: 0.8
   top_k: 40
   max_tokens: 32
-  engine: {kind: vllm, max_model_len: 256}
+  engine: {kind: vllm, max_model_len: 256, kv_cache_gib: 1}
 
 # The reward model rates how relevant a passage is to a query. It likes copies, repeated words and invented
 # details, so guards and four rules come with it.

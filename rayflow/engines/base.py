@@ -228,6 +228,7 @@ class EngineNeeds:
         num_concurrent: requests that one worker of an endpoint sends at the same time.
         tensor_parallel_size: GPUs of one engine; None without this setting.
         gpu_memory_utilization: the fraction of each GPU's memory that it reserves; None without this setting.
+        kv_cache_gib: the configured size of its key-value cache.
         max_model_len: the configured limit of a sequence, in tokens.
         dtype: of its weights.
     """
@@ -246,6 +247,7 @@ class EngineNeeds:
     num_concurrent: int = setting(8)
     tensor_parallel_size: int | None = setting(None)
     gpu_memory_utilization: float | None = setting(None)
+    kv_cache_gib: float | None = setting(None)
     max_model_len: int | None = setting(None)
     dtype: str = setting("bfloat16")
 

@@ -9,34 +9,28 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from typing import Any
 
-import psutil
-
 from rayflow.config import ComputeOptions, PoolOptions, RunConfig
 from rayflow.core.events import inform, warn
 from rayflow.core.formatting import memory
-from rayflow.errors import RayflowError
 from rayflow.pipeline.execute import make_runner
+from rayflow.pipeline.resident_memory import resident_bytes
 from rayflow.pipeline.runners.base import Runner
 from rayflow.pipeline.runners.executors import LOCAL, RAY_DATA, RAY_TRAIN
 from rayflow.pipeline.runners.local import LocalRunner
-from rayflow.pipeline.runners.resident import Residents, role_of
-from rayflow.pipeline.stages.base import ShardStage, Stage
+from rayflow.pipeline.runners.resident import Residents
+from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.pipeline.stages.train import TrainStage
-from rayflow.runtime.gpu_specs import GIB
 from rayflow.runtime.hardware import num_gpus
 from rayflow.runtime.main_memory import allocatable_bytes
 from rayflow.runtime.nvidia import find_driver
 from rayflow.runtime.signals import stoppable
-from rayflow.training.memory import model_size
 
 Steps = Sequence[Sequence[Stage]]
 MakeRunner = Callable[[Any], Runner]
 
-_CPU_ENGINE_BYTES = 3 * GIB
-"""Besides its weights: the default KV cache, and the engine's process."""
-_TRAINING_COPIES = 5
-"""Of each trained weight in float32: itself, its master copy, its gradient and two moments."""
+_MEMORY_MARGIN = 1.1
+"""For the error of the estimate, and for the libraries' code, which counts as free page cache."""
 _RAY_CHECKPOINTS = [
     f"{run}*-train/{training}checkpoints/checkpoint_*"
     for run in ("", "round-*/")
@@ -58,7 +52,8 @@ def runners(config: RunConfig, steps: Steps, dry_run: bool = False) -> Iterator[
     if dry_run:
         inform(f"Executor: {LOCAL if is_local else f'{RAY_DATA} and {RAY_TRAIN}'}.")
     if is_local:
-        warn(_memory_shortage(config, steps), label="Models are loaded again at every step:")
+        if _wants_residents(config, steps):
+            warn(_memory_shortage(config, steps), label="Models are loaded again at every step:")
         with stoppable(), closing(Residents(keeps_models(config, steps))) as residents:
             yield lambda each: LocalRunner(each.compute, residents, each.root / "logs")
     elif dry_run or not (config.rounds.num != 1 or _wants_residents(config, steps)):
@@ -67,8 +62,9 @@ def runners(config: RunConfig, steps: Steps, dry_run: bool = False) -> Iterator[
         from rayflow.pipeline.runners.ray.persistent_pools import PersistentPools
         from rayflow.pipeline.runners.ray.runner import RayRunner
 
-        has_memory = _is_cluster(config.compute) or _resident_bytes(steps) <= allocatable_bytes()
-        with stoppable(), closing(PersistentPools(steps, config.root / "logs", has_memory)) as pools:
+        if shortage := _memory_shortage(config, steps, is_local=False):
+            inform(f"The engine starts again after each training: {shortage}")
+        with stoppable(), closing(PersistentPools(steps, config.root / "logs", not shortage)) as pools:
             yield lambda each: RayRunner(each.compute, each.root / "logs", pools)
 
 
@@ -127,12 +123,7 @@ def _is_laptop_run(steps: Steps) -> bool:
 
 def keeps_models(config: RunConfig, steps: Steps) -> bool:
     """Whether the one process keeps its engine and its reward loaded between steps."""
-    if not _wants_residents(config, steps) or _memory_shortage(config, steps):
-        return False
-    if config.compute.resident_workers is True or config.rounds.num != 1 or config.train.searches:
-        return True
-    # A single round gains little, so it takes no risk: the estimate omits activations and the process itself.
-    return 2 * _resident_bytes(steps, is_local=True) <= allocatable_bytes()
+    return _wants_residents(config, steps) and not _memory_shortage(config, steps)
 
 
 def held_gpus(config: RunConfig, steps: Steps) -> float:
@@ -164,39 +155,14 @@ def _is_cluster(compute: ComputeOptions) -> bool:
     return bool(compute.address or compute.nodes or os.environ.get("RAY_ADDRESS") or is_joined)
 
 
-def _memory_shortage(config: RunConfig, steps: Steps) -> str:
-    """A sentence if one process should hold all models at once and cannot, or else ""."""
-    if config.compute.address or config.compute.nodes or not _wants_residents(config, steps):
+def _memory_shortage(config: RunConfig, steps: Steps, is_local: bool = True) -> str:
+    """A sentence if this machine cannot hold all models at once, or else ""."""
+    if not is_local and _is_cluster(config.compute):
         return ""
-    needed, total = _resident_bytes(steps, is_local=True), psutil.virtual_memory().total
-    if needed <= total:
+    needed = resident_bytes(_pools(steps), is_local)
+    if _MEMORY_MARGIN * needed <= (free := allocatable_bytes()):
         return ""
     return (
         f"the engine, the reward and the trainer together need about {memory(needed)} of main "
-        f"memory, and this machine has {memory(total)}."
+        f"memory, and this machine has {memory(free)} free."
     )
-
-
-def _resident_bytes(steps: Steps, is_local: bool = False) -> float:
-    """About the main memory of the CPU workers that are loaded at the same time."""
-    needed: dict[str, float] = {}
-    for stage, pool in _pools(steps):
-        role = role_of(stage) if isinstance(stage, ShardStage) else ""
-        workers = 1 if is_local else pool.most_workers
-        needed[role] = max(needed.get(role, 0.0), 0.0 if pool.num_gpus else workers * _main_memory(stage))
-    return sum(needed.values())
-
-
-def _main_memory(stage: Stage) -> float:
-    """About the bytes of one CPU worker."""
-    try:
-        used = stage.resources()
-        sizes = [size for size in map(model_size, used.models if used else ()) if size is not None]
-    except (RayflowError, OSError, ValueError):  # a broken model, which the preflight checks explain
-        return 0.0
-    if used is None:
-        return 0.0
-    if used.training is not None and used.training.adapter is None:
-        return _TRAINING_COPIES * sum(size.loaded("float32") for size in sizes)
-    cache = _CPU_ENGINE_BYTES if used.work == "generate" and sizes else 0
-    return cache + sum(size.loaded("float32") for size in sizes)

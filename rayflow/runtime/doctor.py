@@ -25,8 +25,8 @@ from packaging.utils import canonicalize_name
 
 from rayflow.errors import RayflowError
 from rayflow.installation import install_command
-from rayflow.runtime.hardware import memory_bytes
 from rayflow.runtime.hidden_packages import STAND_IN, VISION, broken_beside
+from rayflow.runtime.main_memory import memory_bytes
 from rayflow.runtime.native_libs import (
     BOTH_VLLMS,
     LIBNUMA,
@@ -107,8 +107,6 @@ def _token() -> Iterator[Finding]:
 
 
 def _memory() -> Iterator[Finding]:
-    if not Path("/proc/meminfo").exists():
-        return
     total, available = memory_bytes()
     seen = f"{total / GIB:.1f} GiB, of which {available / GIB:.1f} GiB are free"
     if total < MIN_MEMORY:

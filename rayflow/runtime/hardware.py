@@ -1,4 +1,4 @@
-"""This machine as a worker finds it: its GPUs, its cores, its memory, and the number type that a model computes in.
+"""This machine as a worker finds it: its GPUs, its cores, and the number type that a model computes in.
 
 GPUs and server processors compute in half precision. Many laptops' processors do not, and PyTorch then goes
 through their vectors number by number, several times slower than float32. There the same weights compute in
@@ -133,20 +133,6 @@ def free_gpu_memory() -> None:
     if torch is not None and torch.cuda.is_initialized():
         gc.collect()
         torch.cuda.empty_cache()
-
-
-def memory_bytes() -> tuple[int, int]:
-    """Total and available memory, the container's limit included."""
-    text = Path("/proc/meminfo").read_text()
-    values = {
-        line.split(":")[0]: int(line.split()[1]) * 1024 for line in text.splitlines() if line.endswith("kB")
-    }
-    total, available = values["MemTotal"], values["MemAvailable"]
-    limit = Path("/sys/fs/cgroup/memory.max")
-    if limit.exists() and (said := limit.read_text().strip()).isdigit():
-        used = int(Path("/sys/fs/cgroup/memory.current").read_text())
-        total, available = min(total, int(said)), min(available, max(0, int(said) - used))
-    return total, available
 
 
 def computed_in(dtype: torch.dtype, device: torch.device | str) -> torch.dtype:

@@ -12,22 +12,45 @@ from pathlib import Path
 
 import psutil
 
-_CGROUP = Path("/sys/fs/cgroup")
+_CGROUP, _OWN_CGROUPS = Path("/sys/fs/cgroup"), Path("/proc/self/cgroup")
+_CGROUP_FILES = {
+    "": ("memory.max", "memory.current", ""),
+    "memory": ("memory.limit_in_bytes", "memory.usage_in_bytes", "total_"),
+}
+"""For cgroup v2 and v1: the limit, the usage, and the prefix of the statistics that include nested groups."""
 _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 _RARE_THRESHOLD = 200_000
 
 
-def allocatable_bytes() -> int:
-    """Memory that this process can still allocate, within its container's limit.
+def memory_bytes() -> tuple[int, int]:
+    """The total memory and what this process can still allocate, within the limits of its container or its job.
 
     The page cache counts as free. Saving a large model fills it, and the kernel gives it back on demand.
     """
-    available = int(psutil.virtual_memory().available)
-    with contextlib.suppress(OSError, ValueError):  # no cgroup v2, or the limit is "max"
-        limit, used = (int((_CGROUP / name).read_text()) for name in ("memory.max", "memory.current"))
-        cache = re.findall(r"^(?:in)?active_file (\d+)$", (_CGROUP / "memory.stat").read_text(), re.MULTILINE)
-        available = min(available, limit - used + sum(map(int, cache)))
-    return available
+    machine = psutil.virtual_memory()
+    totals, free = zip((machine.total, machine.available), *_cgroup_limits(), strict=True)
+    return min(totals), max(0, min(free))
+
+
+def allocatable_bytes() -> int:
+    """The second number of `memory_bytes`."""
+    return memory_bytes()[1]
+
+
+def _cgroup_limits() -> Iterator[tuple[int, int]]:
+    """The limit and the free bytes of this process's cgroup, and of those above it. Slurm and systemd nest them."""
+    own = _OWN_CGROUPS.read_text() if _OWN_CGROUPS.exists() else ""
+    for controller, path in re.findall(r"^\d+:(memory|):/(.*)$", own, re.MULTILINE):
+        limit_file, used_file, prefix = _CGROUP_FILES[controller]
+        for group in (Path(path), *Path(path).parents):
+            directory = _CGROUP / controller / group
+            with contextlib.suppress(
+                OSError, ValueError
+            ):  # it is outside the container, or its limit is "max"
+                limit, used = (int((directory / name).read_text()) for name in (limit_file, used_file))
+                stat = (directory / "memory.stat").read_text()
+                cache = re.findall(rf"^{prefix}(?:in)?active_file (\d+)$", stat, re.MULTILINE)
+                yield limit, limit - used + sum(map(int, cache))
 
 
 def request_huge_pages() -> None:

@@ -249,6 +249,11 @@ def training_bytes(
     return state_bytes(size, options, workers) + fixed_bytes(size, options) + passing
 
 
+def cpu_training_bytes(size: ModelSize, options: TrainOptions, workers: int) -> float:
+    """The same for a worker on CPUs, whose passes fill the token budget, and which loads no CUDA libraries."""
+    return training_bytes(size, options, workers, PassSizes(on_cpu=True)) - _LIBRARIES
+
+
 def conversion_seconds(size: ModelSize, options: TrainOptions) -> float:
     """To convert a checkpoint for another number of workers: one process reads and writes the state twice."""
     return 4 * 12 * trained_parameters(size, options) / _CONVERSION_RATE

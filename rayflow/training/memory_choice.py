@@ -20,14 +20,14 @@ import json
 import math
 from collections.abc import Collection
 from dataclasses import replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from rayflow.core.options import build
 from rayflow.losses.base import needs
 from rayflow.models.device_map import bytes_over
 from rayflow.models.resolve import read_config
-from rayflow.runtime.hardware import memory_bytes, processor_has, torch_dtype
+from rayflow.runtime.hardware import processor_has, torch_dtype
+from rayflow.runtime.main_memory import memory_bytes
 from rayflow.storage.paths import Place
 from rayflow.training.checkpoints import SHAPE
 from rayflow.training.dataset import GroupFile
@@ -106,7 +106,7 @@ def _tokens_on_cpus(job: TrainJob, num_workers: int) -> int:
     sizes = replace(pass_sizes(job, num_workers), on_cpu=True)
     whole = int((lengths.prompt + lengths.response_total).max())
     wanted = max(sizes.unsplit, whole if sizes.shared and whole <= _GROUP_SLACK * default else 0)
-    if wanted <= default or not Path("/proc/meminfo").exists() or not (size := model_size(job.model_path)):
+    if wanted <= default or not (size := model_size(job.model_path)):
         return default
     if not processor_has(torch_dtype(options.precision or "bfloat16")):
         options = options.model_copy(update={"precision": "float32"})

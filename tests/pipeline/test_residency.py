@@ -120,7 +120,7 @@ def test_on_a_gpu_the_engine_sleeps_while_others_work(reloading, monkeypatch):
 
 
 def test_models_that_do_not_fit_together_take_turns(reloading, monkeypatch):
-    monkeypatch.setattr(residency, "_main_memory", lambda stage: 2.0**50)
+    monkeypatch.setattr(residency, "resident_bytes", lambda *_: 2.0**50)
     events = []
     with listening(events.append):
         run(reloading)

@@ -24,7 +24,7 @@ _ENVIRONMENT = {
 }
 _EXCEPTION = re.compile(r"^(?:.*?\] )?((?:\w+\.)*\w*(?:Error|Exception): .+)$", re.MULTILINE)
 CPU_WORKER = "rayflow.models.vllm.cpu_worker.ReproducibleWorker"
-_CPU_KV_CACHE_GIB = 2.0
+CPU_KV_CACHE_GIB = 2.0
 _CPU_BLOCK_SIZE = 32
 
 
@@ -153,7 +153,7 @@ def cpu_arguments(kv_cache_gib: float | None) -> dict[str, Any]:
     arguments: dict[str, Any] = {"block_size": _CPU_BLOCK_SIZE}
     if kv_cache_gib is None and not os.environ.get("VLLM_CPU_KVCACHE_SPACE"):
         # An explicit size also skips the warm-up pass, which would only measure memory.
-        arguments["kv_cache_memory_bytes"] = int(_CPU_KV_CACHE_GIB * 2**30)
+        arguments["kv_cache_memory_bytes"] = int(CPU_KV_CACHE_GIB * 2**30)
     return arguments
 
 

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from pathlib import Path
 
 from rayflow.config import NodeOptions, PoolOptions
 from rayflow.core.formatting import memory
 from rayflow.errors import ConfigError
 from rayflow.pipeline.placement import hosts, room_for
 from rayflow.runtime.gpu_specs import GIB
-from rayflow.runtime.hardware import memory_bytes
+from rayflow.runtime.main_memory import memory_bytes
 from rayflow.training.memory import ModelSize, state_bytes
 from rayflow.training.options import TrainOptions
 
@@ -34,10 +33,8 @@ def check_main_memory(
     each = _main_bytes(size, options, pool, num_workers)
     if nodes is not None:
         machines = list(_nodes_with_workers(pool, num_workers, nodes))
-    elif Path("/proc/meminfo").exists():
-        machines = [("this machine's main memory", num_workers, memory_bytes()[0])]
     else:
-        return
+        machines = [("this machine's main memory", num_workers, memory_bytes()[0])]
     for where, workers, there in machines:
         if there < workers * each:
             raise ConfigError(
