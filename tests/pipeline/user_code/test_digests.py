@@ -85,6 +85,22 @@ def test_an_edit_counts_where_the_function_uses_it(
     assert "mine" not in sys.modules
 
 
+def test_the_digests_are_those_that_releases_have_stored(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Release 0.7.0 computed these. Any other digest would stop a stored run, and recompute a stored table."""
+    assert module_digests("mine:score") == {
+        "mine": "ad2dd94529a89e5d",
+        "my_checks": "5b6f96d3cd53bb6a",
+        "my_late": "6c8b82ac3c3a2b5e",
+        "my_tools": "7916e228d4ebdea0",
+        "my_tools.numbers": "9d06b9503ced7a84",
+        "my_tools.text": "2010fa28870ffcb4",
+    }
+    importlib.import_module("mine").WEIGHT = 3
+    assert module_digests("mine:score")["mine"] == "b67d0c69802deaf4"
+    if sys.version_info[:2] == (3, 11):  # every version has its own bytecode
+        assert in_a_notebook(CELL, monkeypatch)["__main__"] == "bcf67b61f22df08f"
+
+
 def test_another_path_gives_the_same_digest(
     project: Project, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -180,7 +196,7 @@ score = functools.partial(weighted, weight=3)
 
 def in_a_notebook(cell: str, monkeypatch: pytest.MonkeyPatch, is_called: bool = False) -> dict[str, str]:
     main = ModuleType("__main__")
-    exec(cell, vars(main))
+    exec(compile(cell, "<cell>", "exec", dont_inherit=True), vars(main))
     if is_called:
         main.score("a", "good")
     with monkeypatch.context() as patch:
