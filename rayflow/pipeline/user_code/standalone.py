@@ -238,6 +238,8 @@ class _Writer:
             if not key.startswith("__") and not callable(value) and not hasattr(value, "__get__"):
                 with contextlib.suppress(_UnstorableError):  # the class's own body builds it again
                     self._assign(f"{name}.{key}", self._expression(value), key)
+        for key, function in _added_methods(kind, node, namespace):
+            self._assign(f"{name}.{key}", self._expression(function), key)
 
     def _link(
         self, name: str, node: Any, namespace: Mapping[str, Any], cells: Mapping[str, CellType]
@@ -387,6 +389,17 @@ def _is_plain(kind: type) -> bool:
 
 def _is_library_class(kind: type) -> bool:
     return _is_importable(kind.__module__) and "<locals>" not in kind.__qualname__
+
+
+def _added_methods(
+    kind: type, node: ast.ClassDef, namespace: Mapping[str, Any]
+) -> Iterator[tuple[str, FunctionType]]:
+    """Those that the class's source lacks, because a later cell has assigned them: `Judge.size = count_words`."""
+    in_body = {ast.unparse(each.targets[0]) for each in node.body if isinstance(each, ast.Assign)}
+    for key, value in vars(kind).items():
+        is_own = isinstance(value, FunctionType) and value.__globals__ is namespace
+        if is_own and "." not in value.__code__.co_qualname and key not in in_body:
+            yield key, value
 
 
 def _decorated_by_library(value: Any) -> tuple[FunctionType, list[ast.expr]] | None:

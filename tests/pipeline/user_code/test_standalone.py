@@ -105,6 +105,14 @@ NOTEBOOKS = {
         W = 10
         f = Lexicon(["cat", "dog"]).score
     """,
+    "methods that were assigned later": """
+        class Judge:
+            def size(self, text): return len(text)
+            def __call__(self, response): return self.size(response) + self.bias()
+        def count_words(self, text): return len(text.split())
+        Judge.size, Judge.bias = count_words, lambda self: 0.5
+        f = Judge()
+    """,
     "texts that only look secret": """
         ANSWER_KEY, THINK_TOKEN, MODEL = "final_answer", "</think>", "HuggingFaceTB/SmolLM2-135M-Instruct"
         LETTERS = "abcdefghijklmnopqrstuvwxyz0123456789"
