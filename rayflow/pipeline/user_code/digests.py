@@ -7,7 +7,8 @@ That is a reward (also inside `ensemble` or `by_task`), loss, selection, pairing
 - the entire module, if it looks up names at run time (`globals()`, `eval`);
 - editable installs, up to 300 modules;
 - for `path/file.py:name`, the same of that file, wherever it is stored;
-- for `__main__:name` in a script or notebook, its bytecode and the functions and plain values that it uses.
+- for `__main__:name` in a script or notebook, its bytecode and the functions and plain values that it uses, also
+  those that it reads from a global `argparse.Namespace` as `args.weight`.
 
 It omits other definitions in the same files, `if __name__ == "__main__":`, comments, docstrings, formatting and file
 locations. It also omits rayflow, the standard library, installed packages, and a script's variables that the code
@@ -29,7 +30,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from rayflow.errors import ConfigError
-from rayflow.pipeline.user_code.object_digest import describe, instructions, nested_code
+from rayflow.pipeline.user_code.object_digest import arguments_read, describe, instructions, nested_code
 from rayflow.pipeline.user_code.source_digest import (
     UsedModule,
     digest_of,
@@ -127,6 +128,8 @@ def read_user_code(target: str, check_imported: bool = True, path: str | None = 
     module = sys.modules.get(module_name)
     if module is not None and name in vars(module) and _has_no_source(module, name):
         lines[module_name], roots = describe(vars(module)[name], module_name)
+        if arguments := arguments_read(vars(module)[name], module_name):
+            lines["the script's arguments"] = arguments  # apart, so that a digest without them stays valid
     used = used_modules(roots)
     if check_imported:
         _check_imported(target, roots, used)

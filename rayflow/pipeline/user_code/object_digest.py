@@ -5,13 +5,14 @@ The rest of a script, such as the settings with which it starts a run, is no par
 
 from __future__ import annotations
 
+import argparse
 import bisect
 import dis
 import functools
 import re
 from collections import deque
 from collections.abc import Iterator
-from types import CodeType, FunctionType, MethodType, ModuleType
+from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
 
 import numpy as np
 
@@ -83,11 +84,20 @@ def changed_variables(root: object, module: str = "__main__") -> frozenset[str]:
     return frozenset(description.mutated)
 
 
+def arguments_read(root: object, module: str) -> list[str]:
+    """The script's parsed arguments that an object's code reads, as in `args.weight`, in canonical form."""
+    description = _Description(module, frozenset())
+    description.run(root)
+    fixed = [(name, value) for name, value in description.arguments if name not in description.mutated]
+    return describe(fixed, module)[0] if fixed else []
+
+
 class _Description:
     def __init__(self, module: str, skipped: frozenset[str]) -> None:
         self.lines: list[str] = []
         self.roots: list[tuple[str, Chain]] = []
         self.mutated: set[str] = set()
+        self.arguments: list[tuple[str, object]] = []
         self._in_memory = (module, "__main__")
         self._skipped = skipped
         self._waiting: deque[tuple[str, object]] = deque()
@@ -168,6 +178,9 @@ class _Description:
             if step.opname in ("LOAD_GLOBAL", "LOAD_NAME") and name in function.__globals__:
                 if isinstance(value := function.__globals__[name], ModuleType):
                     self.roots.append((value.__name__, _attributes(steps[place + 1 :])))
+                elif isinstance(value, argparse.Namespace | SimpleNamespace):
+                    read = _attributes(steps[place + 1 : place + 2])
+                    self.arguments += [(key, vars(value).get(key)) for key in read]
                 yield name
             elif step.opname == "IMPORT_NAME":
                 self.roots.append((name, ()))

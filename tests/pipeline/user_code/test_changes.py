@@ -16,9 +16,13 @@ from rayflow.plans.stored import open_plan
 from rayflow.storage.files import read_json
 from rayflow.study.configs import load_study
 from rayflow.study.run_study import StudyRun, dry_run
+from rayflow.workflows.refresh.table.code_revisions import CodeRevisions
+from tests.cells import Cell, cell
 from tests.pipeline.outage import Outage
 from tests.pipeline.user_code.conftest import Project
 from tests.workflows.refresh.conftest import DAYS, Nightly
+
+__all__ = ["cell"]  # a fixture
 
 SOURCE = """
 from my_scale import SCALE
@@ -252,6 +256,28 @@ def test_a_refresh_keeps_its_rows_if_the_edit_is_ignored_or_no_digest_was_stored
     (nightly.root.root / "code.json").unlink()
     project.edit("my_scale.py", "2", "3"), project.restart()
     assert nightly.run(DAYS[3]) == 0 and "Nothing has changed" in nightly.said
+
+
+def test_a_refresh_notices_a_scripts_argument_that_the_stored_digests_lack(
+    cell: Cell, tmp_path: Path
+) -> None:
+    cell("from argparse import Namespace\ndef f(response):\n args.calls += 1\n return args.weight")
+    settings = {"sampling": {}, "reward": {"function": "__main__:f"}, "selection": {}}
+
+    def revision(arguments: str) -> int:
+        cell(f"args = Namespace({arguments})")
+        code = CodeRevisions.of(tmp_path, settings, "recompute")
+        code.store()
+        return code.settings["reward"].get("code_revision", 0)
+
+    revision("weight=1, calls=0, name='a'")
+    history = read_json(tmp_path / "code.json")
+    [[entry]] = history.values()
+    del entry["code"]["__main__:f"]["the script's arguments"]  # as release 0.7.0 stored it
+    (tmp_path / "code.json").write_text(json.dumps(history))
+    assert revision("weight=1, calls=0, name='a'") == revision("weight=1, calls=9, name='b'") == 0
+    assert revision("weight=2, calls=0, name='a'") == 1
+    assert revision("weight=1, calls=0, name='a'") == 0
 
 
 @pytest.mark.slow

@@ -61,6 +61,9 @@ class CodeRevisions:
                     # An edit that was undone has its earlier revision, so the promoted rows come back.
                     same = (e["revision"] for e in reversed(seen) if not changed_modules(e["code"], digests))
                     revision = next(same, max(each["revision"] for each in seen) + 1)
+            elif seen:
+                # An entry that lacks one of today's modules would match every later edit of that module.
+                seen.pop()
             entry = {"revision": revision, "code": digests}
             seen[:] = [*(each for each in seen if each != entry), entry]
             if revision:
