@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 from rayflow.errors import RayflowError
-from rayflow.storage.paths import Place, local
+from rayflow.storage.paths import Place, as_place, local
 from rayflow.storage.variables import typed_place
 
 if TYPE_CHECKING:
@@ -308,7 +308,9 @@ class Run:
     def model(self) -> Path:
         """The trained model's directory, for `from_pretrained` and vLLM. For a bucket, a local copy.
 
-        For a job of rounds in which no round is better, it is the starting model's.
+        For a finished job it is `runs/NAME/model`, which has the prompt format built in. For a model that is not in
+        that path, such as one that is not better, it is the train stage's directory. For a job of rounds in which no
+        round is better, it is the starting model's.
 
         Raises:
             ArtifactError: it is not trained yet.
@@ -317,14 +319,15 @@ class Run:
         from rayflow.models.resolve import fetched
         from rayflow.plans.evaluation import result_model
         from rayflow.plans.stored import open_any
+        from rayflow.results.export.fixed_path import offered_model
         from rayflow.results.result import keeps_start
         from rayflow.rounds.weights import stored_model
 
         if keeps_start(self.folder):
-            return Path(fetched(result_model(self.folder)))
+            return Path(fetched(offered_model(result_model(self.folder))))
         if (trained := open_any(self.folder).artifacts.get("train")) is None:
             raise ArtifactError(f"The job in {self.folder} trains no model.")
-        return local(stored_model(trained))
+        return local(as_place(offered_model(str(stored_model(trained)))))
 
     @property
     def summary(self) -> dict[str, Any]:
@@ -523,7 +526,7 @@ def score(
     row: Mapping[str, Any] | Table,
     responses: Sequence[str] | Sequence[Sequence[str]],
     *,
-    model: str | None = None,
+    model: str | os.PathLike[str] | None = None,
 ) -> np.ndarray:
     """Score responses to one row of data, or to each row of a table, as a run would.
 
@@ -553,17 +556,21 @@ def score(
     """
     import numpy as np
 
-    from rayflow.pipeline.score_row import score_row
+    from rayflow.config.load import plain
+    from rayflow.pipeline.score_row import reward_options, score_row
+    from rayflow.results.run_models import block_with_run_models, model_named
     from rayflow.sources.in_memory import as_row, rows_with_responses
     from rayflow.workflows.objects import in_this_process
 
-    block = in_this_process(reward)
+    given = plain(in_this_process(reward))
+    block = block_with_run_models(given, lambda: reward_options(given))
+    policy = None if model is None else model_named(plain(model))
     if (single := as_row(row)) is not None:
-        return score_row(block, single, cast("Sequence[str]", responses), model)
+        return score_row(block, single, cast("Sequence[str]", responses), policy)
     pairs, shape = rows_with_responses(row, responses)
     rewards = np.empty(shape)
     for index, (each, texts) in enumerate(pairs):
-        rewards[index : index + 1] = score_row(block, each, texts, model)
+        rewards[index : index + 1] = score_row(block, each, texts, policy)
     return rewards
 
 

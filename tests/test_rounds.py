@@ -21,6 +21,7 @@ from rayflow.storage.artifact import Artifact
 from rayflow.workflows import rounds
 from rayflow.workflows.rounds import RoundLoop
 from tests.rounds.scripted import is_kind, reward, scripted_job, write_tickets
+from tests.trained import stage_model
 
 pytestmark = pytest.mark.long
 PAIRS = {"select": {"kind": "all"}, "pair": {"kind": "right_wrong"}, "reference": {"precision": "float32"}}
@@ -81,7 +82,7 @@ def test_auto_continues_a_slow_round_discards_a_harmful_one_and_stops_by_itself(
     summary = ended.summary
     assert (summary["best_round"], summary["stop"]["reason"]) == (5, "no_gain")
     assert [each["start"] for each in summary["rounds"]] == [0, 1, 2, 3, 3, 5, 6, 7]
-    assert "/round-3/" in config_of(ended, 5).model and "/round-5/" in str(ended.model)
+    assert "/round-3/" in config_of(ended, 5).model and "/round-5/" in str(stage_model(ended))
     assert [config_of(ended, number).train.learning_rate for number in (1, 4, 5)] == [1e-4, 1e-4, 5e-5]
     assert summary["choice"]["verdict"] == "better" and summary["evaluation"]["num_prompts"] == 30
 
@@ -117,7 +118,8 @@ def test_the_directory_resumes_and_computes_nothing(ended):
 def test_every_command_means_the_best_round(ended, tmp_path):
     root, best = ended.folder, f"{ended.folder}/round-5"
     assert f"Model: {root}/model\n" in command("report", root) and not Path(best, "model").exists()
-    assert (root / "model/model.safetensors").samefile(ended.model / "model.safetensors")
+    assert ended.model == rayflow.open(best).model == root / "model"
+    assert (root / "model/model.safetensors").samefile(stage_model(ended) / "model.safetensors")
     assert f"<code>{root}/model</code>" in (root / "report.html").read_text()
     assert best in command("diagnose", root) and best in command("publish", root, "--dry-run")
     assert best in command("export", root, "--output", tmp_path / "pairs.jsonl")
@@ -228,12 +230,12 @@ def test_a_fixed_number_keeps_the_best_and_does_not_continue_harm(job):
     best = rayflow.run(settings, {"rounds.num": 3}, quiet=True)
     run = rayflow.open(best.folder.parent)
     assert best.folder.name == "round-1" and best.model == run.model
-    assert "/round-1/" in str(run.model) and "/round-1/" in config_of(run, 3).model
+    assert "/round-1/" in str(stage_model(run)) and "/round-1/" in config_of(run, 3).model
     assert numbers(run, "*-evaluate") == numbers(run, "*-train/model") == [1, 2, 3]
     assert "chosen on the validation prompts" in run.summary["notes"][0]
     rayflow.run(settings, {"rounds.num": 3, "rounds.on_harm": "continue", "name": "schedule"}, quiet=True)
     schedule = rayflow.open(run.folder.with_name("schedule"))
-    assert "/round-1/" in str(schedule.model) and "/round-2/" in config_of(schedule, 3).model
+    assert "/round-1/" in str(stage_model(schedule)) and "/round-2/" in config_of(schedule, 3).model
 
 
 def test_learning_rate_auto_trains_once_unless_a_search_is_asked_for(job):

@@ -231,7 +231,8 @@ def _say_kubernetes(options: ClusterOptions, notes: list[str], written: list[Pat
 
 def _of_job(path: Path) -> dict[str, Any]:
     """What a job's configuration says about its cluster: its command, its engine's GPUs, its reward."""
-    from rayflow.config import RunConfig, load_config
+    from rayflow.cluster.workload import job_to_size
+    from rayflow.config import RunConfig
     from rayflow.config.evaluate import EvaluateConfig
     from rayflow.config.generate import GenerateConfig
     from rayflow.config.load import kind_of_file
@@ -244,7 +245,7 @@ def _of_job(path: Path) -> dict[str, Any]:
             f"{path} does not determine the cluster's size: give a configuration of a run, a refresh, an evaluation or "
             "a reward; for a study, give its parts.run."
         )
-    job = load_config(path, None, kind.schema)
+    job = job_to_size(path)
     told: dict[str, Any] = {"config": str(path), "command": command}
     if command == "refresh":
         told["refresh_config"] = str(path)
@@ -258,14 +259,16 @@ def _of_job(path: Path) -> dict[str, Any]:
 def _sizes_for_model(options: ClusterOptions, config: Path | None) -> dict[str, Any]:
     """The settings that follow from the model's size, unless they are set: disks, and the reference's GPUs."""
     from rayflow.cluster.platform_options import size_in_gib
-    from rayflow.config import RunConfig, load_config, schema_of
+    from rayflow.cluster.workload import job_to_size
+    from rayflow.config import RunConfig
     from rayflow.models.device_map import num_gpus_for
+    from rayflow.results.run_models import model_if_trained
     from rayflow.runtime.gpu_specs import GIB, gpu_called
     from rayflow.training.memory import checkpoint_bytes, model_size, saved_bytes
     from rayflow.training.options import TrainOptions
 
-    job = None if config is None else load_config(config, None, schema_of(config))
-    model = options.model or (job and job.model)
+    job = None if config is None else job_to_size(config)
+    model = model_if_trained(options.model) if options.model else job and job.model
     size = model_size(model) if model else None
     if size is None:
         return {}

@@ -33,7 +33,7 @@ from rayflow.config import JobConfig
 from rayflow.config.generate import GenerateConfig
 from rayflow.config.interpret import settings_yaml
 from rayflow.config.load import as_given, as_settings
-from rayflow.config.walk import KeyedSettings, dotted, sources_of, walk
+from rayflow.config.walk import MODEL_KEYS, KeyedSettings, dotted, sources_of, walk
 from rayflow.errors import ConfigError
 from rayflow.storage.paths import as_place, is_url
 
@@ -46,7 +46,6 @@ _MADE = re.compile(r"\{\w+\}")
 _SKIP = shutil.ignore_patterns("__pycache__", "*.pyc", ".*")
 _RESERVED = ("rayflow", "config.yaml", INPUTS, WHEELS)
 
-_MODEL_KEYS = ("model", "baseline_model", "original_model")
 _RUN_KEYS = (("policy", "run"), ("baseline", "run"))
 
 
@@ -214,7 +213,7 @@ def check_models(found: KeyedSettings) -> None:
     for keys, value in found:
         if not isinstance(value, str) or value.startswith(("/", "~")) or is_url(value):
             continue
-        is_model = keys[-1] in _MODEL_KEYS and (value.startswith(".") or Path(value).exists())
+        is_model = keys[-1] in MODEL_KEYS and (value.startswith(".") or Path(value).exists())
         if is_model or keys[-2:] in _RUN_KEYS:
             raise ConfigError(
                 f"{dotted(keys)} '{value}' is a relative path, and models are not sent. Give "
@@ -235,7 +234,7 @@ def laptop_models(found: KeyedSettings, shared: Sequence[str]) -> dict[str, list
     """
     named: dict[str, list[str]] = {}
     for keys, value in found:
-        if keys[-1] in _MODEL_KEYS and isinstance(value, str) and _is_ours(value, shared):
+        if keys[-1] in MODEL_KEYS and isinstance(value, str) and _is_ours(value, shared):
             named.setdefault(value, []).append(dotted(keys))
     return named
 

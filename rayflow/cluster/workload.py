@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from rayflow.cluster.sizing import ClusterOptions, compute_settings
-from rayflow.config import PromptSource, RunConfig, load_config, schema_of
+from rayflow.config import JobConfig, PromptSource, RunConfig, as_override, load_config, schema_of
 from rayflow.config.evaluate import EvaluateConfig
 from rayflow.core.options import build
 from rayflow.engines.base import engine_needs
@@ -27,6 +27,7 @@ from rayflow.pipeline.checks.data import surveyed
 from rayflow.pipeline.checks.row_counts import num_rows, prompt_tokens
 from rayflow.pipeline.checks.throughput import Sampler, reading_seconds, shard_size_for
 from rayflow.pipeline.stages.prompts import PromptStage
+from rayflow.results.run_models import model_if_trained, with_run_models
 from rayflow.runtime.gpu_specs import GIB, KNOWN, Gpu, gpu_called
 from rayflow.training.memory import ModelSize, model_size
 
@@ -34,9 +35,15 @@ _BESIDE_REWARD = 3 * GIB
 """What a reward model's process takes besides its weights."""
 
 
+def job_to_size(config: Path, model: str | None = None) -> JobConfig:
+    """A job's configuration, with the cluster's `model` if it has one, and with trained models in place of runs."""
+    job = load_config(config, [] if model is None else [as_override("model", model)], schema_of(config))
+    return with_run_models(job, rename=model_if_trained)
+
+
 def sized_for(options: ClusterOptions, config: Path) -> ClusterOptions:
     """The cluster with the sizes that follow from a job's configuration; those that were set stay."""
-    job = load_config(config, [] if options.model is None else [f"model={options.model}"], schema_of(config))
+    job = job_to_size(config, options.model)
     if not isinstance(job, EvaluateConfig) and not (isinstance(job, RunConfig) and job.source == "sampled"):
         return options
 

@@ -12,6 +12,8 @@ from rayflow.config.benchmarks import BenchmarkOptions
 
 Keys = tuple[str | int, ...]
 KeyedSettings = Iterable[tuple[Keys, Any]]
+MODEL_KEYS = ("model", "baseline_model", "original_model", "weaker_model", "tokenizer")
+"""The settings that name a model by its Hub id or its directory."""
 
 
 def walk(value: Any, above: Keys = ()) -> Iterator[tuple[Keys, Any]]:

@@ -14,6 +14,7 @@ from rayflow.pipeline.reuse import Shelf, remade, take_over
 from rayflow.pipeline.run_dir import open_run
 from rayflow.pipeline.user_code.changes import IGNORE_ADVICE, CurrentCode, changes_in_words, check_code
 from rayflow.plans.run import build_run_plan
+from rayflow.results.run_models import with_run_models
 from rayflow.results.stored_config import stored_config
 from rayflow.rounds.history import ROUND_NAME, read_history
 
@@ -52,7 +53,7 @@ def reselected(old: Plan, overrides: list[str], name: str | None) -> Plan:
     made = "-".join([job.name, *(re.sub(r"[^A-Za-z0-9_-]+", "-", each) for each in changes)])
     beside = [as_override("runs_dir", job.parent), as_override("name", made)]
     named = [] if name is None else [as_override("name", name)]
-    plan = build_run_plan(stored_config(root, RunConfig, [*beside, *overrides, *named]))
+    plan = build_run_plan(with_run_models(stored_config(root, RunConfig, [*beside, *overrides, *named])))
     _check_needs_no_model(old, plan)
     _check_keeps_scores(old, plan)
     _check_place(old, plan)

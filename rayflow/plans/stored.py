@@ -44,7 +44,7 @@ def served_run(folder: Place) -> Place:
     if pointer["version"]:
         run = folder / "trained" / f"version-{pointer['version']}"
         return result_run(run) if keeps_start(run) else run  # a person or a tolerant gate has promoted it
-    run = as_place(pointer["model"]).parent.parent
+    run = as_place(pointer["served"][0]["path"]).parent.parent
     if not (run / "run.json").is_file():
         raise ArtifactError(f"{folder} has not promoted a model yet. It serves {pointer['model']}.")
     return run

@@ -11,6 +11,7 @@ from rayflow.config.evaluate import EvaluateConfig, SideOptions
 from rayflow.config.load import as_settings
 from rayflow.config.reward import RewardConfig
 from rayflow.config.study import StudyConfig
+from rayflow.core.events import only_listening
 from rayflow.errors import ConfigError
 from rayflow.plans.evaluation import build_evaluation_plan
 from rayflow.plans.reward import build_reward_plan
@@ -64,7 +65,7 @@ class Study:
         if not self.config.parts.proxy:
             return {}
         return {PROXY: self.proxy()} | {
-            f"{{proxy_{name}}}": override(self.proxy(), {**settings, "name": f"proxy-{name}"})
+            f"{{proxy_{name}}}": _changed(self.proxy(), {**settings, "name": f"proxy-{name}"})
             for name, settings in self.config.proxies.items()
         }
 
@@ -95,7 +96,7 @@ class Study:
             "sample.seed": self.config.seed,
             **self.config.all_rows[name].settings,
         }
-        return override(self.base(), settings)
+        return _changed(self.base(), settings)
 
     def gold(self, name: str) -> RunConfig:
         """The run that scores a row's candidates by the gold reward instead of the row's own."""
@@ -172,7 +173,9 @@ class Study:
             settings.append(as_override("policy", config.model))  # replaced by the row's, when that exists
             settings.append("baseline=sft")
         given = [text.removeprefix(f"{part}.") for text in self.overrides if text.startswith(f"{part}.")]
-        return with_run_models(load_config(self._path(part), settings + given, schema))
+        found = load_config(self._path(part), settings + given, schema)
+        with only_listening():  # a part is loaded for every row, and would repeat which round it uses
+            return with_run_models(found)
 
     def _setting(self, row: str, path: str) -> Any:
         """What a row has at a dotted path."""
@@ -212,6 +215,11 @@ class Study:
                     f"result would be plotted at the wrong value. Set sweeps.{key}.own={has}."
                 )
         self.evaluation(next(iter(self.config.rows)), self.config.seeds[0], self.config.model, {})
+
+
+def _changed(config: Config, settings: dict[str, Any]) -> Config:
+    with only_listening():
+        return with_run_models(override(config, settings))
 
 
 def load_study(path: Place, overrides: list[str]) -> Study:

@@ -19,7 +19,7 @@ from rayflow.errors import ArtifactError, DataError, ModelError
 from rayflow.models.resolve import fetched, model_digest
 from rayflow.sources.read import read
 from rayflow.storage.bucket.cache import copy_path
-from rayflow.storage.paths import copy
+from rayflow.storage.paths import copy, local
 from rayflow.study.page import collect, write
 from rayflow.study.run_study import StudyRun
 from rayflow.training.backends.single import PlainBackend
@@ -60,7 +60,7 @@ def test_a_run_trains_the_model_of_a_disk_and_every_command_reads_it(
     run = rayflow.run(whole | {"track": "tensorboard"}, quiet=True)
     url, weights = f"{bucket}/runs/small", "model.safetensors"
     assert (run.model / weights).read_bytes() == (on_disk.model / weights).read_bytes()
-    assert model_digest(f"{url}/07-train/model") == model_digest(str(run.model))
+    assert model_digest(f"{url}/07-train/model") == model_digest(str(local(run.folder / "07-train/model")))
     assert rayflow.open(url).pairs() == on_disk.pairs() and run.candidates() == on_disk.candidates()
     assert run.summary["evaluation"] == on_disk.summary["evaluation"] and "<html" in run.report.read_text()
     assert list(run.folder.glob("tensorboard/events.*"))

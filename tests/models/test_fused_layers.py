@@ -16,6 +16,7 @@ from rayflow.training.memory_settings import MemorySettings
 from rayflow.training.pack import pack
 from rayflow.training.scorers import build_scorer, response_logprobs
 from tests.models.test_encoder_decoder import job
+from tests.trained import stage_model
 from tests.training.helpers import (
     gradients,
     random_branches,
@@ -109,7 +110,7 @@ def test_one_setting_decides_and_the_report_has_the_times_of_both_paths(
     run = rayflow.run(
         config, {"compute.fused_layers": setting, "sample.engine": {"kind": "fake"}}, quiet=True
     )
-    stored = MemorySettings.read(run.model.parent / "memory.json")
+    stored = MemorySettings.read(stage_model(run).parent / "memory.json")
     assert stored.fused.count("ms (unfused") == len(passed()) == (3 if setting is True else 0)
     assert stored.fused in run.report.read_text()
 

@@ -25,6 +25,7 @@ from rayflow.storage.files import read_json
 from rayflow.terminal.listener import printing_to
 from tests.pipeline.helpers import tables
 from tests.pipeline.outage import Outage, with_outage
+from tests.trained import stage_model
 
 ALL = list(range(10))
 
@@ -206,7 +207,7 @@ def test_training_starts_again_only_for_a_row_that_reaches_it(
         "reference": {"precision": "float32"},
     }
     outage.fail("sample", 3), outage.fail("score", 3)
-    manifest = rayflow.run(settings).model.parent / "manifest.json"
+    manifest = stage_model(rayflow.run(settings)).parent / "manifest.json"
     before = read_json(manifest)
     outage.fail("sample"), outage.calls("sample"), outage.calls("score"), capsys.readouterr()
     rayflow.run(settings, retry_failed=True, dry_run=True)

@@ -17,6 +17,7 @@ from rayflow.results.export.modelfile import modelfile
 from rayflow.results.rated_models import raters_objection, store_rating
 from tests.conftest import tiny_tokenizer
 from tests.test_rounds import command
+from tests.trained import stage_model
 
 HOSTILE = 'a """ {{ 1 + 1 }} {% raw %} \\n \'é\u00a0😀"\nPARAMETER top_k 3\n'
 _TURNS = "{% for m in messages %}[{{ m.role }}]BODY<|im_end|>{% endfor %}[assistant]"
@@ -129,10 +130,11 @@ def test_a_copy_answers_in_transformers_as_rayflow_does(finished, tmp_path, monk
 
     monkeypatch.chdir(tmp_path)
     fixed = finished.folder / "model"
-    assert (fixed / "model.safetensors").samefile(finished.model / "model.safetensors")
+    assert finished.model == fixed
+    assert (fixed / "model.safetensors").samefile(stage_model(finished) / "model.safetensors")
     copy = shutil.copytree(fixed, tmp_path / "copy")
-    assert not damaged_files(copy) and not damaged_files(finished.model)
-    chat, own = pipeline("text-generation", str(copy)), read_tokenizer(str(finished.model))
+    assert not damaged_files(copy) and not damaged_files(stage_model(finished))
+    chat, own = pipeline("text-generation", str(copy)), read_tokenizer(str(stage_model(finished)))
     trained_on = [{"role": "system", "content": "Be brief."}, user("Which team? late")]
     assert rendered(chat.tokenizer, [user("late")]) == rendered(own, trained_on)
     Path("new.csv").write_text("Note\nlate\n")
@@ -146,10 +148,10 @@ def test_a_copy_answers_in_transformers_as_rayflow_does(finished, tmp_path, monk
 def test_further_training_does_not_inherit_the_format(finished, tmp_path):
     from transformers import AutoTokenizer
 
-    settings = settings_of(tmp_path, str(finished.folder / "model")) | {"chat": {}}
+    settings = settings_of(tmp_path, str(shutil.copytree(finished.model, tmp_path / "copy"))) | {"chat": {}}
     settings["prompts"]["train"]["prompt_template"] = "Urgent? {Note}"
-    second, own = rayflow.run(settings, quiet=True), read_tokenizer(str(finished.model))
-    assert AutoTokenizer.from_pretrained(second.model).chat_template == own.chat_template
+    second, own = rayflow.run(settings, quiet=True), read_tokenizer(str(stage_model(finished)))
+    assert AutoTokenizer.from_pretrained(stage_model(second)).chat_template == own.chat_template
     exported = AutoTokenizer.from_pretrained(second.folder / "model")
     assert rendered(exported, [user("late")]) == rendered(own, [user("Urgent? late")])
 
@@ -177,12 +179,14 @@ def test_the_path_follows_the_result(run):
     before = (fixed / "model.safetensors").read_bytes()
     rayflow.run(run, {"train.learning_rate": 1e-2}, force=["train"], quiet=True)
     assert (
-        before != (fixed / "model.safetensors").read_bytes() == (run.model / "model.safetensors").read_bytes()
+        before
+        != (fixed / "model.safetensors").read_bytes()
+        == (stage_model(run) / "model.safetensors").read_bytes()
     )
     assert not (fixed / "mine.gguf").exists()
 
     store_rating(str(fixed), model_digest(str(fixed)), "first", "Raters prefer the start.")
-    assert raters_objection(str(fixed)) and raters_objection(str(run.model))
+    assert raters_objection(str(fixed)) and raters_objection(str(stage_model(run)))
     assert "Serve it" not in command("report", run.folder) and not fixed.exists()
     export = ("--format", "model", "--output", "mine")
     assert f"name its directory: {run.model}" in command("export", run.folder, *export, code=1)

@@ -15,6 +15,7 @@ from rayflow.rounds.history import read_history
 from rayflow.workflows.refresh.model.serving import model_in_service
 from tests.rounds.scripted import by_chance, reward, write_tickets, written_job
 from tests.test_rounds import command, prompts_of, with_pairs
+from tests.trained import stage_model
 
 pytestmark = pytest.mark.long
 
@@ -158,7 +159,7 @@ def test_appended_prompts_are_validated_too(job, has_file):
     history = read_history(result.folder)
     # Round 3 beats the start on the new prompts, but round 1 does so by more.
     assert history.gain_of(3) > 0 and not history.results[3].is_best and history.rounds[2].rival == 1
-    assert result.summary["result_round"] == 4 and "/round-4/" in str(result.model)
+    assert result.summary["result_round"] == 4 and "/round-4/" in str(stage_model(result))
     validated = set(prompts_of(result, 4, "valid-prompts"))
     assert max(validated) >= 500 and not validated & set(prompts_of(result, 4))
     starts = {path.stat().st_ino for path in result.folder.glob("round-*/*-valid-sample-start/manifest.json")}
@@ -208,7 +209,7 @@ def test_more_evaluation_prompts_settle_a_small_gain_as_advised(job):
     assert "--force-stage eval-prompts" in said and rayflow.open("runs/job").summary["result_round"] == 0
     write_tickets("evaluation.jsonl", range(200, 200 + needed))
     assert "Serve it" in command("run", "job.yaml", "--force-stage", "eval-prompts")
-    assert "/round-1/" in str(rayflow.open("runs/job").model)
+    assert "/round-1/" in str(stage_model(rayflow.open("runs/job")))
 
 
 def repairs_one_and_ruins_twenty(ticket, model, rng):

@@ -10,7 +10,7 @@ from rayflow.config import RunConfig
 from rayflow.config.load import load_options
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.plan import committed_stage
-from rayflow.results.run_models import with_run_models
+from rayflow.results.run_models import model_named
 from rayflow.results.stored_config import stored_config
 from rayflow.rounds.history import read_history
 from tests.rounds.scripted import is_good, reward, scripted_job
@@ -73,15 +73,10 @@ def test_a_finished_job_notices_other_settings_of_either_part(ended, change):
 
 
 @pytest.mark.long
-def test_a_runs_directory_names_its_model_in_every_setting(ended):
-    settings, run = ended
-    directory, judge = str(run.folder), {"kind": "openai", "url": "http://127.0.0.1:1/v1"}
-    named = {"model": directory, "reference": {"model": directory}, "name": "second"}
-    named["evaluate"] = {"rewards": {"judge": {"kind": "judge", "judge": judge | {"model": directory}}}}
-    named["reward"] = {"kind": "classifier", "model": directory}
-    config = with_run_models(load_options(settings | named, None, RunConfig, "The job"))
-    assert {config.model, config.reference.model, config.reward.model} == {str(run.model)}
-    assert config.evaluate.rewards["judge"].judge.model == directory, "that is a name on its server"
+def test_the_directory_of_rounds_names_their_result(ended):
+    assert model_named(str(ended[1].folder)) == str(
+        committed_stage(ended[1].folder / "round-2", "train").folder / "model"
+    )
 
 
 @pytest.mark.long

@@ -22,6 +22,7 @@ from tests.rewards.conftest import pad_is_eos_model  # noqa: F401
 from tests.rewards.test_http import ok, serve  # noqa: F401
 from tests.starts.scripted import WORDS
 from tests.starts.test_table import command
+from tests.trained import stage_model
 
 DAYS = ("2026-11-20", "2026-11-21")
 PROSE = "tag TAG calm wonderful lovely PROSE"
@@ -146,7 +147,7 @@ def test_a_start_goes_through_two_nights(start, project, tiny_model, tmp_path, r
     assert "Model:" in said and "Serve it:" not in said, "only the gate puts a night's model in service"
     first, second = nights
     assert [each.table.status for each in nights] == ["promoted"] * 2, (first.reasons, second.reasons)
-    assert second.table.rows > first.table.rows and first.model.baseline == str(run.model)
+    assert second.table.rows > first.table.rows and first.model.baseline == str(stage_model(run))
     assert start in RANDOM_REWARDS or first.model.status == "promoted", first.reasons
     assert second.model.baseline == first.model_in_service and second.model.win_rate is not None
     if start in TABLES:
@@ -175,7 +176,7 @@ def test_a_start_goes_through_two_nights(start, project, tiny_model, tmp_path, r
     assert (
         model.files["model.safetensors"].parent
         == Path(second.model_in_service)
-        == rayflow.open(config.root).model
+        == stage_model(rayflow.open(config.root))
     )
 
 

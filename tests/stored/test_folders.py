@@ -13,6 +13,7 @@ import rayflow
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from tests.stored.conftest import User
+from tests.trained import stage_model
 
 JOBS = ("finished", "finished-evaluation", "killed-sampling", "killed-training", "killed-on-ray", "reward")
 ROUNDS = ("rounds/round-1", "rounds/round-2")
@@ -89,11 +90,11 @@ def test_rounds_are_run_again_and_nothing_is_made(user: User) -> None:
     def finished():
         return {path: path.read_bytes() for path in Path("runs/rounds").glob("round-*/*/manifest.json")}
 
-    before, model = finished(), rayflow.open("runs/rounds").model
+    before, model = finished(), stage_model(rayflow.open("runs/rounds"))
     user.calls("report", "runs/rounds")
     user.calls("run", "rounds.yaml")
     user.calls("run", "runs/rounds")
-    assert finished() == before != {} and rayflow.open("runs/rounds").model == model
+    assert finished() == before != {} and stage_model(rayflow.open("runs/rounds")) == model
     assert user.json("runs/rounds/summary.json")["stop"]["reason"] == "num"
 
 

@@ -88,7 +88,10 @@ def test_a_promoted_model_stays_in_service_and_is_trained_on_and_rolled_back_to(
     # Delta version 3 has added the columns of episodes.
     assert stored["model"] in Path("runs/promoted/trained/version-4/config.yaml").read_text()
     user.calls("table", "runs/promoted", "--rollback-model")
-    assert serving()["model"] == stored["model"]
+    weights = Path(serving()["model"], "model.safetensors")
+    assert (
+        weights.read_bytes() == Path(stored["model"], weights.name).read_bytes() and serving()["version"] == 2
+    )
     assert Path("deployed.txt").read_text().split() == ["1", "2", "4", "2"]
 
 

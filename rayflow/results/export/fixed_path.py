@@ -14,9 +14,9 @@ from rayflow.pipeline.run_dir import run_name
 from rayflow.results.export.files import CARD, LAST, write_export
 from rayflow.results.export.origin import ORIGIN
 from rayflow.results.result import has_earned_place, keeps_start
-from rayflow.rounds.history import read_history
+from rayflow.rounds.history import ROUND_NAME, read_history
 from rayflow.storage.files import read_json, sha256_of, write_json, writing
-from rayflow.storage.paths import Place, delete, names_in
+from rayflow.storage.paths import Place, as_place, delete, names_in
 
 
 def offered_path(root: Place, model: Place) -> Place:
@@ -28,17 +28,38 @@ def offered_path(root: Place, model: Place) -> Place:
     )
 
 
+def offered_model(model: str) -> str:
+    """The same for any name of a model, whose job is found from its path."""
+    place = as_place(model)
+    return model if (offered := offered_path(_job_of(place), place)) == place else str(offered)
+
+
+def export_for_service(model: str) -> None:
+    """Give a night's training the fixed path. Its gate or a person has chosen the model, and not its verdict."""
+    place = as_place(model)
+    if all((place / name).is_file() for name in (CHECKSUMS, CARD, PROMPT_FORMAT)):
+        _update(_job_of(place) / "model", place)
+
+
 def update_fixed_path(root: Place, plan: Plan) -> None:
     """Export a job's result, or delete an export that is no longer the result.
 
     Args:
-        root: the job's directory. A round, a night's training and a study's row get no fixed path.
+        root: the job's directory. It does nothing for a round, a night's training or a study's row.
         plan: of the run that stands for the job, whose model card has been written.
     """
     history = read_history(root)
     if "/" in run_name(root) or (history is not None and history.stop is None):
         return  # while rounds continue, the earlier result stays
-    fixed, model = root / "model", _result(root, plan)
+    _update(root / "model", _result(root, plan))
+
+
+def _job_of(model: Place) -> Place:
+    run = model.parent.parent
+    return run.parent if ROUND_NAME.fullmatch(run.name) else run
+
+
+def _update(fixed: Place, model: Place | None) -> None:
     try:
         with writing(fixed):
             _delete(fixed) if model is None else _export(model, fixed)

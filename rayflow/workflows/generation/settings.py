@@ -27,6 +27,7 @@ from rayflow.pipeline.prompt_format import (
 from rayflow.plans.stored import open_plan
 from rayflow.report.model_card import format_of_run
 from rayflow.results.data_versions import with_data_versions
+from rayflow.results.export.origin import trained_original
 from rayflow.results.result import (
     keeps_start,
     objection_to,
@@ -96,7 +97,7 @@ def _inherited(source: str, place: Place) -> dict[str, Any]:
     plan = open_plan(root)
     assert isinstance(plan.config, RunConfig)
     trained = plan.artifacts["train"].folder / "model"
-    model = place.absolute() if run else trained
+    model = (trained_original(place) or place).absolute() if run else trained
     if model.parent.name != trained.parent.name:  # that of an earlier training in this run
         return _of_run(plan.config, str(model), root, _stored_format(str(model)) or format_of_run(plan))
     inform(result_note(root))

@@ -33,7 +33,10 @@ from rayflow.workflows.refresh.todo import read_back
 _PROMPT_COLUMNS = schema_of(Prompt).names
 _OF_EPISODE = ("turns", "errors", "state", "observation")
 """What may hold a customer's data, such as a tool's result."""
-_OF_RUN = ("config.yaml", "run.json", "summary.json", "verdict.json", "removed.json", "rounds.json", ERASED)
+_OF_RUN = (
+    *("config.yaml", "run.json", "summary.json", "verdict.json", "removed.json", "rounds.json"),
+    *("model", ERASED),
+)
 _OF_TRAIN_STAGE = ("model", "stage.json", "manifest.json", "metrics.jsonl")
 _OF_ATTEMPT = (
     *("config.yaml", "plan.json", "done.json", "carried.txt", "restored.txt"),

@@ -28,7 +28,7 @@ def describe_dry_run(work: Refresh, pointer: Pointer | None) -> None:
     if pointer is not None and promote is not None:
         benchmarks = ", ".join(each.name for each in config.evaluate.benchmarks) or "none"
         told = [
-            f"In service: model {pointer.version}, {pointer.model}.",
+            f"In service: model {pointer.version}, {pointer.exported}.",
             "A new model replaces it if the lower bound of its win rate is above "
             f"{words.percent(promote.min_win_rate)} and no benchmark ({benchmarks}) or guard has fallen.",
         ]

@@ -23,6 +23,7 @@ from rayflow.workflows.refresh.folder import RefreshFolder
 
 ERASED_TEXT = "Erased, because it may have quoted a deleted row."
 _JSON_STRING = re.compile(r'("(?:[^"\\\n]|\\.)*")(:?)')
+_CARDS = ("*-train/model/README.md", "model/README.md")
 _RECORDS_OF_RUN = ("verdict.json", "rounds.json", "*-train/manifest.json")
 _SENTENCES = frozenset(
     {"reasons", "warnings", "rolled_back", "clear_loss", "harm", "untrained", "text"}
@@ -75,7 +76,7 @@ class Quotes:
         for path in records:
             if (erased := self._without(stored := read_json(path))) != stored:
                 write_json(path, erased)
-        for card in (each for run in runs for each in run.glob("*-train/model/README.md")):
+        for card in (each for run in runs for pattern in _CARDS for each in run.glob(pattern)):
             lines = card.read_text(encoding="utf-8").split("\n")
             if any(map(self.are_in, lines)):
                 replace_file(card, "\n".join(line for line in lines if not self.are_in(line)))

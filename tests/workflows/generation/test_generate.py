@@ -162,9 +162,20 @@ def test_a_run_gives_its_template_system_message_and_reward(tiny_model, capsys):
 
 @pytest.mark.long
 def test_a_nightly_table_gives_its_model_in_service(tiny_model):
-    night = rayflow.refresh(
-        training(tiny_model) | {"refresh": {"promote": {"min_win_rate": 0}}}, date="2026-12-01"
+    from transformers import AutoTokenizer
+
+    promote = {"min_win_rate": 0, "deploy": 'printf %s "$RAYFLOW_MODEL" > deployed'}
+    night = rayflow.refresh(training(tiny_model) | {"refresh": {"promote": promote}}, date="2026-12-01")
+    deployed, pointer = Path("deployed").read_text(), json.loads(Path("runs/r/serving.json").read_text())
+    assert deployed == pointer["model"] == str(rayflow.open("runs/r").model)
+    assert deployed == CliRunner().invoke(app, ["table", "runs/r", "--model"]).stdout.strip()
+    assert deployed.endswith("runs/r/trained/version-1/model")
+    tokenizer, options = (
+        AutoTokenizer.from_pretrained(deployed),
+        {"tokenize": False, "add_generation_prompt": True},
     )
+    for text in ("n0", "Which team? n0"):  # a client may also send the entire prompt
+        assert tokenizer.apply_chat_template([{"role": "user", "content": text}], **options) == ASKED[0]
     assert generated(["n0"], source="runs/r", settings={})[0]["response"] == ASKED[0]
     (stored,) = Path("runs").glob("generate-*/config.yaml")
     assert night.model.status == "promoted" and night.model_in_service in stored.read_text()

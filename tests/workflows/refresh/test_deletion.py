@@ -53,6 +53,8 @@ def test_a_customer_is_erased_everywhere_and_the_service_goes_on(tiny_model, tmp
     )
     assert not files_with(root, "Elm Street") and not list(root.rglob("groups.arrow"))
 
+    served = Path(command("table", str(root), "--model").strip())
+    assert served.parts[-2:] == ("version-1", "model") and (served / "model.safetensors").is_file()
     assert "after a deletion" in command("table", str(root))
     assert "model.safetensors" in contents_of(root, Wishes(model=True), tmp_path).files
     assert rayflow.generate(root, "table.jsonl", "out.csv", quiet=True).exists()

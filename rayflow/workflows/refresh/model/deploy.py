@@ -20,6 +20,7 @@ from rayflow.core.events import inform
 from rayflow.errors import ConfigError, RayflowError
 from rayflow.models.downcast import default_dtype
 from rayflow.redaction import hide
+from rayflow.results.export.fixed_path import offered_model
 from rayflow.results.rated_models import raters_objection
 from rayflow.storage.files import read_json, write_json
 from rayflow.storage.versions import Format
@@ -107,11 +108,11 @@ def deploy(folder: RefreshFolder, pointer: Pointer) -> None:
     store_deployment(folder, replace(hook, change=-1))
     inform(f"Deploying model {pointer.version}: {' '.join(hook.command)}")
     variables = {
-        "RAYFLOW_MODEL": pointer.model,
+        "RAYFLOW_MODEL": pointer.exported,
         "RAYFLOW_MODEL_VERSION": str(pointer.version),
         "RAYFLOW_MODEL_DTYPE": default_dtype(pointer.model),
         "RAYFLOW_BASE_MODEL": pointer.base_model or "",
-        "RAYFLOW_PREVIOUS_MODEL": pointer.previous_model or "",
+        "RAYFLOW_PREVIOUS_MODEL": offered_model(pointer.previous_model) if pointer.previous_model else "",
         "RAYFLOW_CHANGED_BY": pointer.by,
         "RAYFLOW_TABLE": str(folder.root),
     }

@@ -13,6 +13,7 @@ from typing import Any
 
 from rayflow.errors import ArtifactError
 from rayflow.models.resolve import base_of, is_hub_id, model_digest, resolve_model
+from rayflow.results.export.fixed_path import export_for_service, offered_model
 from rayflow.storage.files import numbers, read_json, write_json
 from rayflow.storage.paths import Place, as_place
 from rayflow.storage.versions import Format
@@ -52,7 +53,8 @@ class Pointer:
     """The content of `serving.json`.
 
     Attributes:
-        model: the directory, URL or Hub id of the model in service.
+        model: the directory, URL or Hub id of the model in service. Nights sample from it and continue it, and the
+            file names its export instead, which has the prompt format built in.
         base_model: its base model if it is an adapter; else None.
         version: its number.
         since: Unix time.
@@ -71,6 +73,11 @@ class Pointer:
     previous_model: str | None
     served: tuple[ServedModel, ...]
 
+    @property
+    def exported(self) -> str:
+        """What a server loads: the fixed path of the model's job, or else the model itself."""
+        return offered_model(self.model)
+
     def find(self, version: int | None) -> ServedModel | None:
         """The model of this number, if it has been in service."""
         return next((each for each in self.served if each.version == version), None)
@@ -85,8 +92,8 @@ class Pointer:
         return found
 
     def to_dict(self) -> dict[str, Any]:
-        """As JSON."""
-        return asdict(self)
+        """As JSON, for servers."""
+        return asdict(self) | {"model": self.exported}
 
 
 def model_in_service(path: str | os.PathLike[str] | Place) -> str:
@@ -168,7 +175,7 @@ def is_new_base(pointer: Pointer, model: str) -> bool:
 
 def is_stored(folder: RefreshFolder, pointer: Pointer) -> bool:
     """Whether `serving.json` says exactly this. It does not after the table's directory was moved."""
-    return read_pointer(folder) == pointer and read_json(folder.root / POINTER)["model"] == pointer.model
+    return read_pointer(folder) == pointer and read_json(folder.root / POINTER)["model"] == pointer.exported
 
 
 def store_pointer(folder: RefreshFolder, pointer: Pointer) -> None:
@@ -179,6 +186,8 @@ def store_pointer(folder: RefreshFolder, pointer: Pointer) -> None:
 def put_in_service(folder: RefreshFolder, pointer: Pointer, model: ServedModel, by: str) -> Pointer:
     """Point at another model; call under the lock, with the pointer that was read under it."""
     location = model.location(folder)
+    if model.version != INITIAL:
+        export_for_service(location)
     served = {each.version: each for each in (*pointer.served, model)}
     changed = Pointer(
         model=location,

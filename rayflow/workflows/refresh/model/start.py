@@ -9,7 +9,7 @@ from rayflow.errors import ConfigError
 from rayflow.models.resolve import resolve_model
 from rayflow.plans.evaluation import result_model
 from rayflow.results.result import keeps_start, objection_to, refuse_unearned_run, result_note, result_run
-from rayflow.results.run_models import with_run_models
+from rayflow.results.run_models import model_named, with_run_models
 from rayflow.results.stored_config import begun_configs
 from rayflow.storage.paths import as_place
 from rayflow.workflows.refresh.folder import RefreshFolder
@@ -25,7 +25,7 @@ def with_trained_model(config: RefreshConfig, warn: Callable[[str], None]) -> Re
                 f"model: the run {config.model} does not exist yet. Train it first with `rayflow run`, or set model "
                 "to the model that the nights start from."
             )
-        return config
+        return config.model_copy(update={"model": model_named(config.model)})  # it may be `JOB/model`
     # A refused night leaves the table's directory, with only its history.
     if not RefreshFolder(config.root).last_config:
         refuse_unearned_run(place)
