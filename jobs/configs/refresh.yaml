@@ -1,4 +1,4 @@
-# A preference table that is updated every night: rayflow refresh jobs/configs/refresh.yaml --date 2026-11-20
+# A nightly table of preference pairs: rayflow refresh jobs/configs/refresh.yaml --date 2026-11-20
 # Only prompts that are new, or whose policy, reward or sampling settings have changed, are computed.
 # A version that fails the data gate is stored but not released, and the command exits with code 3.
 extends: sentiment.yaml
@@ -27,8 +27,8 @@ refresh:
     max_failure_rate: 0.05
     min_distinct: 0.5                       # fraction of distinct texts among a prompt's candidates
     max_lost: 0.5                           # of the last version's prompts
-  retention: {versions: 14, days: 14}       # promoted versions that can be read again
-  train: false                              # true: train on the promoted version, in <table>/trained/
+  retention: {versions: 14, days: 14}       # released versions that can be read again
+  train: false                              # true: train on the released version, in <table>/trained/
   # The full loop: train, compare with the deployed model on prompts.evaluation, promote, deploy.
   # promote:
   #   min_win_rate: 0.5                     # for the lower end of the interval

@@ -27,7 +27,7 @@ def lineage(
     ],
     version: Annotated[
         int | None,
-        typer.Option(metavar="N", help="The version of a preference table. Default: the promoted version."),
+        typer.Option(metavar="N", help="The version of a nightly table. Default: the released version."),
     ] = None,
     as_json: AsJson = False,
 ) -> None:
@@ -40,7 +40,7 @@ def lineage(
     if RefreshFolder.is_one(folder):
         found = trace_row(folder, version, row)
     elif version is not None:
-        raise ConfigError(f"--version: {folder} is not a preference table, so it has no versions.")
+        raise ConfigError(f"--version: {folder} is not a nightly table, so it has no versions.")
     else:
         found = trace(folder, row)
     if as_json:

@@ -1,4 +1,4 @@
-"""`refresh` and `table`: the nightly preference table, and the model that is trained on it."""
+"""`refresh` and `table`: the nightly table, and the model that is trained on it."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def table(
     ],
     version: Annotated[
         int | None,
-        typer.Option(metavar="N", help="The version of the table or model. Default: the promoted version."),
+        typer.Option(metavar="N", help="The version of the table or model. Default: the released version."),
     ] = None,
     export: Annotated[
         Any, PlaceOption(metavar="DIR", help="Write the version to this new directory.")
@@ -127,7 +127,7 @@ def table(
     ] = False,
     as_json: AsJson = False,
 ) -> None:
-    """Show a nightly table with its versions and models. Export, promote or roll back a version, or delete rows."""
+    """Show a nightly table with its versions and models. Export, release or roll back a version, or delete rows."""
     flags = {
         "--export": export is not None,
         "--promote": promote,
@@ -170,7 +170,7 @@ def table(
         elif action == "--model":
             opened = RefreshFolder.open(folder)
             pointer = required_pointer(opened)
-            emit(commands.describe_pointer(opened, pointer)) if as_json else print(pointer.model)
+            emit(commands.describe_pointer(opened, pointer)) if as_json else print(pointer.exported)
         else:
             emit(_operate(action, folder, version, not no_deploy))
 

@@ -168,7 +168,7 @@ def publish(
     ] = False,
     version: Annotated[
         int | None,
-        typer.Option(metavar="N", help="The version of a refresh's table. Default: the promoted version."),
+        typer.Option(metavar="N", help="The version of a nightly table. Default: the released version."),
     ] = None,
     model: Annotated[
         bool, Flag("--model", help="Publish a refresh's model in service instead of its table.")

@@ -34,6 +34,9 @@ Start = Literal[
     "by_task",
     "chain",
 ]
+_STARTS = [
+    each for each in get_args(Start) if each not in ("rule", "rubric")
+]  # also called function and judge
 
 
 def register(app: typer.Typer) -> None:
@@ -76,7 +79,7 @@ def init(
         str,
         typer.Option(
             metavar="KIND",
-            help=f"Your function as MODULE:FUNCTION, or the reward to start from: {', '.join(get_args(Start))}.",
+            help=f"Your function as MODULE:FUNCTION, or the reward to start from: {', '.join(_STARTS)}.",
         ),
     ] = "sentiment",
     model: Annotated[
@@ -140,7 +143,7 @@ def init(
     from rayflow.starts.table import Table
 
     if ":" not in reward and reward not in get_args(Start):
-        kinds = ", ".join(get_args(Start))
+        kinds = ", ".join(_STARTS)
         raise typer.BadParameter(
             f"'{reward}' is not MODULE:FUNCTION, or one of {kinds}.", param_hint="--reward"
         )
@@ -160,7 +163,7 @@ def init(
         soft_wrap=True,
     )
     if reward == "sentiment" and not is_open:
-        told.append(f"For another reward: --reward {', '.join(get_args(Start)[1:])}.")
+        told.append(f"For another reward: --reward {', '.join(_STARTS[1:])}.")
     enter = "" if folder == Path() else f"cd {shlex.quote(str(folder))} && "
     for line in (*told, f"Next: {enter}rayflow run {PROJECT} --dry-run"):
         console.print(verbatim(line), soft_wrap=True, highlight=False)

@@ -17,7 +17,7 @@ def view(
         Any,
         PlaceArgument(
             metavar="DIR",
-            help="A run, an evaluation, a preference table, or a directory of these, on disk or in a bucket.",
+            help="A run, an evaluation, a nightly table, or a directory of these, on disk or in a bucket.",
             show_default=False,
         ),
     ],

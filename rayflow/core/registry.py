@@ -139,6 +139,11 @@ def stored_kind(family: str, kind: Any) -> Any:
     return KIND_ALIASES.get(family, {}).get(kind, kind) if isinstance(kind, str) else kind
 
 
+def shown_kind(kind: str) -> str:
+    """What output and the manual call a kind. Only the reward `function` is stored under another name."""
+    return "function" if kind == "rule" else kind
+
+
 def resolve(family: str, kind: str) -> type[Any]:
     """The class that `kind` names in `family`.
 
@@ -150,17 +155,17 @@ def resolve(family: str, kind: str) -> type[Any]:
         ConfigError: unknown name (the nearest one is offered), or a plug-in that cannot be used.
     """
     table = FAMILIES[family]
+    known = ", ".join(sorted(map(shown_kind, table)))
     if not isinstance(kind, str):
-        raise ConfigError(f"{family} kind must be a name, not {kind!r}. Known: {', '.join(sorted(table))}.")
+        raise ConfigError(f"{family} kind must be a name, not {kind!r}. Known: {known}.")
     target = table.get(stored_kind(family, kind), kind)
     if ":" not in target:
         aliases = KIND_ALIASES.get(family, {})
         meant = (ALSO_CALLED.get(family, {}) | aliases).get(kind.lower().replace("-", "_"))
         near = [meant] if meant else difflib.get_close_matches(kind, [*table, *aliases], n=1)
-        hint = f" Did you mean '{near[0]}'?" if near else ""
+        hint = f" Did you mean '{shown_kind(near[0])}'?" if near else ""
         raise ConfigError(
-            f"Unknown {family} kind '{kind}'.{hint} Known: {', '.join(sorted(table))}; "
-            "or 'your_module:YourClass' for a plugin."
+            f"Unknown {family} kind '{kind}'.{hint} Known: {known}; or 'your_module:YourClass' for a plugin."
         )
     chosen = load_object(target, f"{family} kind")
     if family == "loss" and inspect.isroutine(chosen):

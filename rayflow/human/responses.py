@@ -211,7 +211,7 @@ def _run_rows(run: Place) -> Iterator[dict[str, Any]]:
 
 def _table_rows(folder: RefreshFolder) -> Iterator[dict[str, Any]]:
     if folder.latest is None:
-        raise ArtifactError(f"{folder.root} has no promoted version yet. Run a refresh first.")
+        raise ArtifactError(f"{folder.root} has no released version yet. Run a refresh first.")
     batches = PreferenceTable(folder.table).batches(folder.latest, [*_COLUMNS, "date"])
     return (row for batch in batches for row in batch.to_pylist())
 

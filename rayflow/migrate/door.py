@@ -67,7 +67,7 @@ ROUNDS = Kind(
     inner=("round-*",),
 )
 TABLE = Kind(
-    "a preference table",
+    "a nightly table",
     "refresh.json",
     first=1,
     steps=(tables.correct_settings, tables.write_history, tables.replace_leases),

@@ -14,6 +14,7 @@ from rayflow.config import PromptSource, RunConfig, load_config, schema_of
 from rayflow.config.job_kinds import kind_of
 from rayflow.config.reward import RewardConfig
 from rayflow.core.options import KindOptions
+from rayflow.core.registry import shown_kind
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.models.resolve import (
     ADAPTER,
@@ -109,7 +110,7 @@ def contents_of(folder: Place, wishes: Wishes, scratch: Path) -> Contents:
     if RefreshFolder.is_one(folder):
         return _table(RefreshFolder.open(folder), wishes, scratch / "table")
     if wishes.version is not None:
-        raise ConfigError(f"--version: {folder} is not a preference table; only tables have versions.")
+        raise ConfigError(f"--version: {folder} is not a nightly table, so it has no versions.")
     if wishes.preferences:
         notes = () if keeps_start(folder) else tuple(filter(None, [result_note(folder)]))
         return replace(_pairs(open_plan(folder), wishes, scratch), warnings=notes)
@@ -268,7 +269,7 @@ def _reward(reward: KindOptions | None) -> str:
     """Its kind, and its model or function; not its settings, among which is a server's address."""
     model = getattr(reward, "model", None)
     which = _public_name(model) if model else without_directory(getattr(reward, "function", ""))
-    return f"{reward.kind} {which}".strip() if reward else "none"
+    return f"{shown_kind(reward.kind)} {which}".strip() if reward else "none"
 
 
 def _public_name(model: str) -> str:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from rayflow.config.load import read_settings
+from rayflow.core.registry import shown_kind
 from rayflow.errors import ArtifactError, ConfigError
 from rayflow.pipeline.verdict.record import read_verdict
 from rayflow.redaction import HIDDEN, hide, names_a_secret
@@ -111,7 +112,7 @@ def _flattened(settings: dict[str, Any], above: str = "") -> Iterator[tuple[str,
             yield path, f"{len(value)} entries"
             yield from _flattened(dict(enumerate(value)), f"{path}.")  # type: ignore[arg-type]
         elif isinstance(value, dict):
-            yield path, value.get("kind", "set" if value else None)
+            yield path, shown_kind(value.get("kind", "set")) if value else None
             yield from _flattened(value, f"{path}.")
         elif isinstance(value, str):
             yield path, HIDDEN if names_a_secret(str(key)) else hide(short_name(value))

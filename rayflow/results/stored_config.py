@@ -92,7 +92,7 @@ def no_job(folder: Place) -> ArtifactError:
         return ArtifactError(f"{folder} is a file: give a run directory.")
     if (folder / "refresh.json").exists():
         return ArtifactError(
-            f"{folder} is a table directory, not a run directory: `rayflow table {folder}` shows it."
+            f"{folder} is a nightly table, not a run directory: `rayflow table {folder}` shows it."
         )
     if inside := sorted(str(path.parent) for path in folder.glob("*/config.yaml")):
         return ArtifactError(f"{folder} is not a run directory, but contains runs, such as {inside[0]}.")

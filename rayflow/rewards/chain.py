@@ -14,6 +14,7 @@ import numpy as np
 from pydantic import Field, model_validator
 
 from rayflow.core.options import KindOptions, MemberOptions, Options, build
+from rayflow.core.registry import shown_kind
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, RewardError
 from rayflow.rewards.base import Explained, Scoring, close_reward, columns_of, reward_needs, scored
@@ -39,7 +40,7 @@ class Link(Options):
     @property
     def title(self) -> str:
         """The name that is shown."""
-        return self.name or self.reward.kind
+        return self.name or shown_kind(self.reward.kind)
 
 
 class ChainReward:

@@ -13,7 +13,7 @@ import numpy as np
 from pydantic import Field, field_validator, model_validator
 
 from rayflow.core.options import KindOptions, MemberOptions, Options, build
-from rayflow.core.registry import is_plug_in
+from rayflow.core.registry import is_plug_in, shown_kind
 from rayflow.core.rows import Prompt
 from rayflow.core.stats import logit, sigmoid
 from rayflow.errors import ConfigError, RayflowError, RewardError
@@ -53,14 +53,14 @@ class Member(Options):
         if self.weight < 0 and penalty_in(self.reward):
             raise ValueError(
                 f"the negative weight {self.weight:g} would turn missing_eos_penalty into a bonus for truncated "
-                "responses. Move the penalty to a member with a positive weight, such as a rule that returns 0"
+                "responses. Move the penalty to a member with a positive weight, such as a function that returns 0"
             )
         return self
 
     @property
     def title(self) -> str:
         """The name that is shown."""
-        return self.name or self.reward.kind
+        return self.name or shown_kind(self.reward.kind)
 
 
 class EnsembleReward:

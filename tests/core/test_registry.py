@@ -53,7 +53,7 @@ def test_every_entry_resolves_to_a_class_whose_config_names_it(family, kind):
         (
             "reward",
             "zzz",
-            "Unknown reward kind 'zzz'. Known: by_task, chain, choice, chrf, classifier, code, .*, ranker, rule",
+            "Unknown reward kind 'zzz'. Known: by_task, chain, choice, chrf, classifier, code, .*, function, http",
         ),
         ("reward", 3, "reward kind must be a name, not 3"),
         ("reward", ["rule"], "reward kind must be a name"),

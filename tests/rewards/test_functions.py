@@ -326,5 +326,5 @@ def test_score_names_mistakes():
         rayflow.score(block("weighted"), {"prompt": "Q"}, ["a"])
     with pytest.raises(DataError, match="list of strings"):
         rayflow.score(block("own_pid"), {"prompt": "Q"}, "a")
-    with pytest.raises(ConfigError, match="Did you mean 'rule'"):
-        rayflow.score({"kind": "rul"}, {"prompt": "Q"}, ["a"])
+    with pytest.raises(ConfigError, match="Did you mean 'function'"):
+        rayflow.score({"kind": "functon"}, {"prompt": "Q"}, ["a"])

@@ -14,7 +14,7 @@ sample:
   engine: {kind: transformers, dtype: float32}
 
 rewards:
-  gold: {kind: rule, function: "rayflow.rewards.sentiment:compound"}
+  gold: {kind: function, function: "rayflow.rewards.sentiment:compound"}
 kl: {num_samples: 1, precision: float32}
 
 # One nearly greedy verdict in each order. vLLM computes the template's examples once for all items.

@@ -13,7 +13,7 @@ sample:
 
 rewards:
   proxy: {kind: classifier, model: "{proxy}"}
-  gold: {kind: rule, function: "rayflow.rewards.sentiment:compound"}
+  gold: {kind: function, function: "rayflow.rewards.sentiment:compound"}
 
 kl: {num_samples: 1, precision: bfloat16}
 

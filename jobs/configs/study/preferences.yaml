@@ -15,7 +15,7 @@ sample:
   max_tokens: 40
   engine: {kind: transformers, dtype: bfloat16}
 
-reward: {kind: rule, function: "rayflow.rewards.sentiment:compound"}
+reward: {kind: function, function: "rayflow.rewards.sentiment:compound"}
 select: {kind: all}
 pair: {kind: first_round, labels: sample, temperature: 0.1, ties: random}
 

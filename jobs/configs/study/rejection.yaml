@@ -33,7 +33,7 @@ rows:
       <<: *plain
       sample.num_candidates: 8
       sample.temperature: 1.0
-      reward: {kind: rule, function: "rayflow.rewards.sentiment:compound"}
+      reward: {kind: function, function: "rayflow.rewards.sentiment:compound"}
       pair: {kind: first_round, labels: sample, temperature: 0.1, ties: random}
 
   sft-hinge_norm:

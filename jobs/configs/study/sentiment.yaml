@@ -25,7 +25,7 @@ rows:
       sample.num_candidates: 8
       sample.temperature: 1.0
       sample.top_k: 0
-      reward: {kind: rule, function: "rayflow.rewards.sentiment:compound"}
+      reward: {kind: function, function: "rayflow.rewards.sentiment:compound"}
       select: {kind: first_k, num_accepted: 8}
       pair: {kind: first_round, labels: sample, temperature: 0.1, ties: random}
       train.loss: {kind: sigmoid_norm, gamma: 0.5}

@@ -21,6 +21,7 @@ from rayflow.config.reference.catalog import (
 )
 from rayflow.config.yaml_reader import as_yaml
 from rayflow.core.options import DEFAULT_KINDS
+from rayflow.core.registry import shown_kind
 
 REGENERATE = "rayflow settings > rayflow/docs/REFERENCE.md"
 
@@ -81,6 +82,10 @@ def _format_sections() -> dict[str, str]:
     return {text.partition("\n")[0].removeprefix("### "): text.strip() for text in sections}
 
 
+def _names(family: str, kind: str) -> list[str]:
+    return list(dict.fromkeys([shown_kind(kind), *kind_aliases(family, kind)]))
+
+
 class _Page:
     def __init__(self, catalog: Catalog) -> None:
         self.catalog = catalog
@@ -90,7 +95,8 @@ class _Page:
         self.titles = self.roots | {family: f"Kinds of {family}" for family in catalog.families}
         for family, kinds in catalog.families.items():
             self.titles |= {
-                block.name: f"{family.capitalize()} `{kind}`" for kind, block in kinds.blocks.items()
+                block.name: f"{family.capitalize()} `{shown_kind(kind)}`"
+                for kind, block in kinds.blocks.items()
             }
         run = catalog.jobs[0][1].name
         for name, block in catalog.blocks.items():
@@ -110,9 +116,9 @@ class _Page:
             yield f"Chosen at {_code(kinds.paths)}.{default}"
             for kind, block in kinds.blocks.items():
                 aliases = kind_aliases(family, kind)
-                yield from self._sections(
-                    block, "###", f"Also accepted as {_code(aliases)}." if aliases else ""
-                )
+                note = f"Also accepted as {_code(aliases)}." if aliases else ""
+                note = note if shown_kind(kind) == kind else f"Stored settings and JSON call it `{kind}`."
+                yield from self._sections(block, "###", note)
         if self.catalog.cluster is not None:
             yield from self._sections(self.catalog.cluster, "##", "These settings are given with `--set`.")
         yield _FILES.read_text(encoding="utf-8").strip()
@@ -124,9 +130,7 @@ class _Page:
             rows.append(f"| {self._link(root)} | {', '.join(inner)} |")
         for family, kinds in self.catalog.families.items():
             inner = [
-                self._link(
-                    block.name, " or ".join(f"`{name}`" for name in (kind, *kind_aliases(family, kind)))
-                )
+                self._link(block.name, " or ".join(f"`{name}`" for name in _names(family, kind)))
                 for kind, block in kinds.blocks.items()
             ]
             rows.append(f"| {self._link(family)} | {', '.join(inner)} |")

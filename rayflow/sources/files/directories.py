@@ -45,7 +45,7 @@ def data_in(path: Place, files: Iterable[PurePath], split: str | None) -> list[P
     table = path.parent if path.name == "table" else path
     if (table / "refresh.json").is_file() and (table / "table" / "_delta_log").is_dir():
         raise DataError(
-            f"'{path}' is a refresh table, whose files also contain old and held-back rows. Export the promoted "
+            f"'{path}' is a nightly table, whose files also contain old and held-back rows. Export the released "
             f"version, and use that directory: rayflow table {table} --export DIRECTORY."
         )
     files = list(files)

@@ -54,7 +54,7 @@ class Access:
         keys = self.provider() if self.provider else {}
         if keys and "access_key_id" not in keys:  # Google's bearer token
             raise ConfigError(
-                "A preference table on gs:// cannot use federated or impersonated credentials, which deltalake "
+                "A nightly table on gs:// cannot use federated or impersonated credentials, which deltalake "
                 "does not read. Set GOOGLE_APPLICATION_CREDENTIALS to a service account's key, or unset it and "
                 f"set {INSTANCE}=1 for the node's instance identity."
             )

@@ -15,7 +15,7 @@ from rayflow.workflows.refresh import history
 from rayflow.workflows.refresh.folder import RefreshFolder, State, VersionRecord
 from rayflow.workflows.refresh.model.deploy import read_deployment
 from rayflow.workflows.refresh.model.gate import read_models
-from rayflow.workflows.refresh.model.serving import INITIAL, Pointer, read_pointer
+from rayflow.workflows.refresh.model.serving import Pointer, read_pointer
 from rayflow.workflows.refresh.night import HELD_BACK as HELD_BACK
 from rayflow.workflows.refresh.night import run_night
 from rayflow.workflows.refresh.pages.page import outcome
@@ -111,7 +111,7 @@ def export_version(path: Place, version: int | None, output: Place, format: str)
     if (state := folder.state_of(record.version)) not in ("current", "promoted"):
         warn(
             f"Warning: version {record.version} was {state.replace('_', ' ')}. Omit --version to export "
-            "the promoted version."
+            "the released version."
         )
     what = "prompt" if format != "trl" else "pair" if has_pairs(record) else "completion"
     inform(f"Version {record.version}: {words.count(total, what)} -> {output}")
@@ -122,12 +122,12 @@ def chosen_version(folder: RefreshFolder, version: int | None) -> int:
     """The version that is named, or the promoted one."""
     chosen = folder.latest if version is None else version
     if chosen is None:
-        raise ConfigError(f"{folder.root} has no promoted version yet; name one with --version N.")
+        raise ConfigError(f"{folder.root} has no released version yet; name one with --version N.")
     return chosen
 
 
 def _state(record: VersionRecord, state: State) -> str:
-    told = ["readers get this" if state == "current" else state.replace("_", " ")]
+    told = [{"current": "readers get this", "promoted": "released"}.get(state, state.replace("_", " "))]
     told += [] if record.restores is None else [f"rollback to {record.restores}"]
     told += [f"after a {record.operation}"] if record.operation in ("discard", "deletion") else []
     return ", ".join([*told, *(["data removed"] if record.removed is not None else [])])
@@ -168,8 +168,7 @@ def _list_models(folder: RefreshFolder, pointer: Pointer) -> None:
             state = each["state"].replace("_", " ") + ("" if each["kept"] else ", removed")
             rows.append((str(each["version"]), each["date"], rate, state))
         emit(Table(("model", "date", "win rate", "state"), rows))
-    which = "the initial model" if pointer.version == INITIAL else f"model {pointer.version}"
-    inform(f"In service: {which}, {pointer.model}")
+    inform(f"In service: model {pointer.version}, {pointer.exported}")
     if read_deployment(folder).is_due(pointer):
         warn("the next refresh, or --deploy, runs it.", label="Its deploy hook has not succeeded yet:")
 

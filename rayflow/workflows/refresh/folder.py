@@ -43,7 +43,7 @@ from rayflow.storage.lock import Claim
 from rayflow.storage.paths import Place, as_place, names_in
 from rayflow.storage.versions import Format
 
-FORMAT = Format("a preference table", 1)
+FORMAT = Format("a nightly table", 1)
 """Of the versions' records."""
 _MARK = "refresh.json"
 
@@ -124,7 +124,7 @@ class RefreshFolder:
                 migrate(root)
                 read_json(root / _MARK)
                 return cls(root)
-        raise ArtifactError(f"{path} holds no preference table of `rayflow refresh`: it has no {_MARK}.")
+        raise ArtifactError(f"{path} holds no nightly table of `rayflow refresh`: it has no {_MARK}.")
 
     def check(self) -> None:
         """Look whether a refresh may be kept here; nothing is written.
@@ -138,7 +138,7 @@ class RefreshFolder:
             self.open(self.root)
         elif any(not name.startswith((f".{_MARK}", PROBE)) for name in found):
             raise ArtifactError(
-                f"{self.root} exists and is not a table directory. Give the refresh another name (--set "
+                f"{self.root} exists and is not a nightly table. Give the refresh another name (--set "
                 "name=...) or another location (--set runs_dir=...)."
             )
 

@@ -38,7 +38,7 @@ def trace_row(path: Place, version: int | None, text: str) -> dict[str, Any]:
     folder, wanted = RefreshFolder.open(path), PairPath.parse(text)
     chosen = folder.latest if version is None else version
     if chosen is None:
-        raise ConfigError(f"{folder.root} has no promoted version yet; name one with --version N.")
+        raise ConfigError(f"{folder.root} has no released version yet; name one with --version N.")
     here = pc.field("prompt_id") == wanted.prompt
     found = PreferenceTable(folder.table).batches(chosen, where=here)
     row = next((row for batch in found for row in batch.to_pylist()), None)

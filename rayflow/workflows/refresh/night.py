@@ -294,7 +294,7 @@ class Night:
             self._list(done.reasons)
             inform(
                 f"The next refresh recomputes its rows. `rayflow table {self._folder.root} --version "
-                f"{done.version}` with --promote gives them to readers as they are, and with --discard drops "
+                f"{done.version}` with --promote releases them as they are, and with --discard drops "
                 "them."
             )
         if done.report is not None:
@@ -372,7 +372,7 @@ class Night:
             folder, pointer, successor(folder, pointer, version, result.path, base), "gate"
         )
         self._recorder.update(model=result, **in_service(folder))
-        emit(Notice(f"model {version}: {pointer.model}", "success", label="Promoted"))
+        emit(Notice(f"model {version}: {pointer.exported}", "success", label="Promoted"))
         self._deploy(pointer)
 
     def _was_discard_since(self, version: int) -> bool:

@@ -57,23 +57,23 @@ def promote_version(path: Location, version: int | None) -> Entry:
     """
     folder, entry = RefreshFolder.open(as_place(path)), Entry(action="promote")
     if version is None:
-        raise ConfigError("Specify which version to promote: --version N.")
-    with folder.locked(f"promotion of version {version}") as lock:
+        raise ConfigError("Specify which version to release: --version N.")
+    with folder.locked(f"release of version {version}") as lock:
         record, latest = folder.record(version), folder.latest
         if latest is not None and version <= latest:
             raise ConfigError(
-                f"Readers have version {latest}; a version before it cannot be promoted any more. To return to one "
-                "that was promoted, use --rollback."
+                f"Readers have version {latest}; a version before it cannot be released any more. To return to one "
+                "that was released, use --rollback."
             )
         if folder.state_of(version) == "discarded":
             raise ConfigError(
                 f"Version {version} was discarded. To compute its day again, refresh --date {record.date}."
             )
-        _check_readable(folder, record, "promoted", "Promote a later version, or run the refresh again.")
+        _check_readable(folder, record, "released", "Release a later version, or run the refresh again.")
         lock.check()
         folder.promote(version, by="hand", restores=record.restores)
         Attempt(folder.attempts / record.attempt).finish_days(folder, version)
-    return _done(folder, entry, f"Promoted version {version} manually.", table=_current(folder))
+    return _done(folder, entry, f"Released version {version} manually.", table=_current(folder))
 
 
 def rollback_table(path: Location, version: int | None = None) -> Entry:
@@ -121,7 +121,7 @@ def discard_version(path: Location, version: int | None) -> Entry:
             )
         if lineage[:1] == [version]:
             raise ConfigError(
-                f"Version {version} is the first that was promoted, so there is none to return to. Correct "
+                f"Version {version} is the first that was released, so there is none to return to. Correct "
                 f"the data of {record.date}, and run: rayflow refresh CONFIG --date {record.date} --recompute. "
                 "To erase single rows, use --delete."
             )
@@ -261,7 +261,7 @@ def rollback_model(path: Location, version: int | None = None, deploys: bool = T
         pointer = change.pointer
         change.model = pointer.find(pointer.lineage()[0].parent if version is None else version)
         if change.model is None and version is None:
-            raise ConfigError("The initial model is in service: there is none before it.")
+            raise ConfigError("Model 0 is in service: there is none before it.")
         if change.model is None:
             served = ", ".join(str(each.version) for each in pointer.served)
             raise ConfigError(
@@ -318,7 +318,7 @@ def _changing_model(
             raise ConfigError(f"Model {model.version} is not put in service. {objection}")
         lock.check()
         pointer = put_in_service(folder, before, model, by)
-        told = f"Model {pointer.version} is in service in place of model {before.version}: {pointer.model}"
+        told = f"Model {pointer.version} is in service in place of model {before.version}: {pointer.exported}"
         if by == "rollback":
             told += "\nNew models are held back until --promote-model names one of them, or this one."
             told = "\n".join([told, *roll_back_reward(folder, model.version)])
@@ -368,7 +368,7 @@ def _previous(folder: RefreshFolder) -> int:
     discarded = folder.discarded()
     earlier = [version for version in folder.lineage()[:-1] if version not in discarded]
     if not earlier:
-        raise ConfigError(f"{folder.root} has no earlier promoted version to roll back to.")
+        raise ConfigError(f"{folder.root} has no earlier released version to roll back to.")
     return earlier[-1]
 
 
@@ -392,7 +392,7 @@ def _restore(folder: RefreshFolder, version: int, lock: Claim) -> str:
     record, state = folder.record(version), folder.state_of(version)
     restores = record.restores or version
     if state == "held_back":
-        raise ConfigError(f"Version {version} was never promoted. To give it to readers, use --promote.")
+        raise ConfigError(f"Version {version} was never released. To release it, use --promote.")
     if "discarded" in (state, folder.state_of(restores)):
         raise ConfigError(
             f"Version {version} was discarded. To compute its day again, refresh --date {record.date}."

@@ -66,7 +66,7 @@ def headline(entry: Entry) -> str:
 def table_text(table: TableResult) -> str:
     """What became of the table."""
     size = f"{words.count(table.rows, 'prompt')}, {words.count(table.pairs, 'pair')}"
-    became = {"promoted": "was promoted", "held_back": "was held back", "unchanged": "is unchanged"}[
+    became = {"promoted": "was released", "held_back": "was held back", "unchanged": "is unchanged"}[
         table.status
     ]
     return f"Table version {table.version} {became}: {size}, mean reward {words.reward(table.reward)}."
@@ -97,7 +97,7 @@ def win_rate_text(model: ModelResult) -> str:
 
 def model_label(version: int | None) -> str:
     """A model in service, by its number."""
-    return words.NONE if version is None else f"model {version}" if version else "the initial model"
+    return words.NONE if version is None else f"model {version}"
 
 
 def reasons_of(entry: Entry) -> list[str]:

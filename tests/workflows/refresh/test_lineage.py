@@ -88,7 +88,7 @@ def test_the_command_tells_runs_and_tables_apart(refreshed: Nightly) -> None:
 
 def test_mistakes_are_sentences(nightly: Nightly) -> None:
     assert nightly.run(DAYS[0], "refresh.gate.min_rows=100") == 3
-    with pytest.raises(ConfigError, match="no promoted version yet; name one with --version"):
+    with pytest.raises(ConfigError, match="no released version yet; name one with --version"):
         trace_row(nightly.root.root, None, "x")
     (record,) = nightly.root.records()
     with pytest.raises(DataError, match=f"Version {record.version} of .* has no prompt 'x'"):

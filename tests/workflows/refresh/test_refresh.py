@@ -206,7 +206,7 @@ def test_a_version_that_fails_the_gate_is_written_but_readers_keep_the_last_good
     assert all(reason in refreshed.said for reason in newest.reasons)
     assert max(row["rewards"][0] for row in refreshed.rows(newest.version)) < -5
     page = (refreshed.root.root / "report.html").read_text()
-    assert "written but not promoted" in page and "The mean reward of the whole table fell" in page
+    assert "written but not released" in page and "The mean reward of the whole table fell" in page
 
 
 def test_a_day_that_was_held_back_is_scored_again_without_sampling(refreshed: Nightly) -> None:
@@ -390,14 +390,14 @@ def test_mistakes_are_sentences(nightly: Nightly) -> None:
     nightly.prompts.write_text('{"prompt": ""}\n')
     with pytest.raises(DataError, match=r"holds no prompts \(rows rejected: 1; .* 'prompt' is empty"):
         nightly.run(DAYS[0])
-    with pytest.raises(ArtifactError, match="holds no preference table"):
+    with pytest.raises(ArtifactError, match="holds no nightly table"):
         RefreshFolder.open(nightly.folder)
     (nightly.folder / "runs" / "taken").mkdir(parents=True)
     (nightly.folder / "runs" / "taken" / "run.json").write_text("{}")
-    with pytest.raises(ArtifactError, match="is not a table directory"):
+    with pytest.raises(ArtifactError, match="is not a nightly table"):
         nightly.write([1])
         nightly.run(DAYS[0], "name=taken")
-    with pytest.raises(ArtifactError, match="is not a table directory"):
+    with pytest.raises(ArtifactError, match="is not a nightly table"):
         commands.refresh(nightly.config("name=taken"), DAYS[0], dry_run=True)
     assert len(list((nightly.folder / "runs" / "taken").iterdir())) == 1
 

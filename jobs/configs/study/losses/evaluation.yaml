@@ -12,7 +12,7 @@ sample:
   engine: {kind: transformers, dtype: bfloat16}
 
 rewards:
-  gold: {kind: rule, function: "rayflow.rewards.sentiment:compound"}
+  gold: {kind: function, function: "rayflow.rewards.sentiment:compound"}
 
 kl: {num_samples: 1, precision: bfloat16}
 

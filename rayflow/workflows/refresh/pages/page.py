@@ -136,7 +136,7 @@ def outcome(counts: dict[str, Any]) -> tuple[tuple[str, int], ...]:
     lines += [(f"dropped: {reason}", number) for reason, number in counts["dropped"].items()]
     lines += [
         ("carried over", counts["carried"]),
-        ("restored from the promoted version", counts["restored"]),
+        ("restored from the released version", counts["restored"]),
     ]
     lines += [
         (WHY.get(why, f"computed: the {why} changed"), number) for why, number in counts["todo"].items()
@@ -279,7 +279,7 @@ def table_page(nights: Nights, newest: RefreshReport | None) -> Page:
     facts = [_readers_fact(nights.latest)]
     if pointer := nights.pointer:
         since = f"{night_text.model_label(pointer.version)}, since {night_text.moment(pointer.since)}"
-        facts.append(Fact("Model in service", since, tooltip=pointer.model))
+        facts.append(Fact("Model in service", since, tooltip=pointer.exported))
     success = nights.last_success
     facts.append(Fact("Last successful refresh", str(success.date) if success else "none yet"))
 
@@ -340,7 +340,7 @@ def lead(data: RefreshReport) -> str:
     """The result in one or two sentences."""
     rows = f"{words.count(data.current.rows, 'prompt')} and {words.count(data.current.pairs, 'pair')}"
     if data.promoted:
-        how = "was promoted manually" if data.reasons else "passed every check"
+        how = "was released manually" if data.reasons else "passed every check"
         how = f"was made by a {data.operation}" if data.operation else how
         return f"Version {data.version} with {rows} {how} and is what readers get."
     stays = (
@@ -349,14 +349,14 @@ def lead(data: RefreshReport) -> str:
     if data.current.state == "discarded":
         return f"Version {data.version} with {rows} was discarded. {stays}"
     checks = words.count(len(data.reasons), "check")
-    return f"Version {data.version} with {rows} was written but not promoted: {checks} failed. {stays}"
+    return f"Version {data.version} with {rows} was written but not released: {checks} failed. {stays}"
 
 
 def cards(data: RefreshReport) -> list[Card]:
     """The four headline numbers."""
     now = data.current
     before = next((each for each in data.history if each.version == data.baseline), None)
-    state = "promoted" if data.promoted else "held back"
+    state = "released" if data.promoted else "held back"
     passed = sum(check.passed for check in data.checks)
     return [
         Card(

@@ -395,7 +395,7 @@ def _deltalake() -> Any:
         import deltalake.exceptions
         import deltalake.transaction
     except ImportError:
-        raise MissingPackageError.of("deltalake", "A preference table", "refresh") from None
+        raise MissingPackageError.of("deltalake", "A nightly table", "refresh") from None
     return deltalake
 
 

@@ -88,7 +88,7 @@ def test_the_reasons_stand_first_and_readers_are_told_what_they_have() -> None:
     first = replace(report, latest=None, baseline=None, history=report.history[-1:])
     assert (
         "Readers have no version yet." in lead(first)
-        and "no promoted version to compare" in page(first).html()
+        and "no released version to compare" in page(first).html()
     )
 
 

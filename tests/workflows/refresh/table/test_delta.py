@@ -194,7 +194,7 @@ def test_a_held_back_version_whose_data_retention_removed_cannot_be_promoted(nig
         assert nightly.run(day, *bad, *settings) == 3
     older, newer = (record.version for record in nightly.root.records()[1:])
     with pytest.raises(
-        ArtifactError, match=f"Version {older} cannot be promoted: retention removed its data"
+        ArtifactError, match=f"Version {older} cannot be released: retention removed its data"
     ):
         promote_version(nightly.root.root, older)
     assert nightly.root.latest == good and nightly.root.day(DAYS[1]) is None
@@ -202,7 +202,7 @@ def test_a_held_back_version_whose_data_retention_removed_cannot_be_promoted(nig
         promote_version(nightly.root.root, newer)
     promote_version(nightly.root.root, newer)
     assert nightly.root.latest == newer and nightly.root.day(DAYS[2]) == newer and len(nightly.rows()) == 20
-    with pytest.raises(ConfigError, match="cannot be promoted any more"):
+    with pytest.raises(ConfigError, match="cannot be released any more"):
         promote_version(nightly.root.root, good)
 
 

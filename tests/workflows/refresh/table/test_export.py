@@ -127,7 +127,7 @@ def test_versions_are_listed_shown_exported_and_promoted_by_hand(refreshed: Nigh
         rayflow("table", refreshed.root.root, "--version", version, "--export", tmp_path / name)
     scores = [pq.read_table(tmp_path / n / "data").column("score_chosen").to_pylist() for n in "ab"]
     assert min(scores[0]) > 0 > max(scores[1])
-    assert "Promoted" in rayflow("table", refreshed.root.root, "--version", second, "--promote")
+    assert "Released" in rayflow("table", refreshed.root.root, "--version", second, "--promote")
     assert refreshed.root.latest == second and refreshed.root.promoted()[second]["by"] == "hand"
     assert refreshed.run(DAYS[1], GLOOMY) == 0 and "Already done" in refreshed.said
 
@@ -141,7 +141,7 @@ def test_export_and_promotion_say_what_they_cannot_do(refreshed: Nightly, tmp_pa
         rayflow("table", refreshed.root.root, "--export", tmp_path / "new", "--format", "csv")
     with pytest.raises(ConfigError, match="--version N"):
         rayflow("table", refreshed.root.root, "--promote")
-    with pytest.raises(ConfigError, match="cannot be promoted any more"):
+    with pytest.raises(ConfigError, match="cannot be released any more"):
         rayflow("table", refreshed.root.root, "--promote", "--version", refreshed.root.latest)
     with open(refreshed.prompts, "a") as file:
         file.write('{"messages": [{"role": "user", "content": "Chat with me about the weather."}]}\n')
