@@ -13,6 +13,7 @@ from rayflow.pipeline.plan import Plan
 from rayflow.pipeline.stages.base import Stage
 from rayflow.pipeline.stages.draw import DrawnPromptStage
 from rayflow.pipeline.stages.prompts import SOURCES, PromptStage, shards_of
+from rayflow.pipeline.stages.shuffled import shuffled_shards, store_shuffled
 from rayflow.plans.held_out import EVALUATION, VALIDATION
 from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.sources.base import OTHER_SPLIT
@@ -44,7 +45,7 @@ class Snapshots:
         """
         for stage in map(plan.stages.get, _STAGES):
             if isinstance(stage, PromptStage) and _key(stage) not in self._taken:
-                self._taken[_key(stage)] = self._stored(stage.undrawn)
+                self._taken[_key(stage)] = self._stored(stage.undrawn, isinstance(stage, DrawnPromptStage))
                 used = {each.folder.name for each in self._taken.values()}
                 for name in set(names_in(self._folder)) - used:
                     if name.rpartition("-")[0] == stage.name:
@@ -63,23 +64,32 @@ class Snapshots:
         return replace(plan, steps=tuple(tuple(map(reading, step)) for step in plan.steps))
 
     @rare_garbage_collection()
-    def _stored(self, stage: PromptStage) -> Artifact:
+    def _stored(self, stage: PromptStage, is_drawn: bool) -> Artifact:
         identity, start, taken = stage.identity(), time.time(), Counter[str]()
         artifact = Artifact(self._folder / f"{stage.name}-{fingerprint(identity)}")
-        if artifact.committed and not any(map(artifact.shards.damage, range(artifact.num_shards))):
+        if artifact.committed and not _is_corrupt(artifact):
             return artifact
         delete(artifact.folder, first=WHOLE_BY[::-1])
         artifact.begin(identity, num_shards=None)
         outcomes = stage.read_with_progress(taken)
         own = (each for each in outcomes if isinstance(each, Prompt) or each.reason != OTHER_SPLIT)
+        num_bytes = 0
         for index, (rows, failures) in enumerate(shards_of(own, _SHARD_SIZE)):
-            artifact.shards.write(index, to_table(rows, stage.writes), failures=failures)
+            table = to_table(rows, stage.writes)
+            artifact.shards.write(index, table, failures=failures)
+            num_bytes += table.nbytes
         if stage.identity() != identity:
             raise DataError(f"{stage.source.name} has changed while it was read. Run the command again.")
         store_resolutions(artifact.folder, stage.resolutions)
         artifact.settle(len(artifact.shards.committed()))
-        artifact.commit(start, time.time() - start, {SOURCES: dict(taken)})
+        shuffled = store_shuffled(artifact, num_bytes) if is_drawn else {}
+        artifact.commit(start, time.time() - start, {SOURCES: dict(taken), **shuffled})
         return artifact
+
+
+def _is_corrupt(artifact: Artifact) -> bool:
+    copies = (artifact.shards, artifact.num_shards), shuffled_shards(artifact)
+    return any(shards.damage(index) for shards, number in copies for index in range(number))
 
 
 def _key(stage: PromptStage) -> str:

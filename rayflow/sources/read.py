@@ -233,8 +233,13 @@ def split_keys(source: PromptSource) -> SplitKeys:
 
 def deduplicator(source: PromptSource, options: DedupOptions) -> Deduplicator:
     """A deduplicator that ignores the words which the source's templates put into every prompt."""
+    return Deduplicator(options, boilerplate_of(source))
+
+
+def boilerplate_of(source: PromptSource) -> list[str]:
+    """The texts that the source's templates put into every prompt."""
     templates = [part.prompt_template for part in datasets_of(source) if part.prompt_template]
-    return Deduplicator(options, [text for template in templates for text in fixed_texts(template)])
+    return [text for template in templates for text in fixed_texts(template)]
 
 
 def datasets_of(source: PromptSource) -> list[PromptSource]:

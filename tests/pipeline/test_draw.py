@@ -1,14 +1,19 @@
 """A draw of training prompts, and rows that must never be among them."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
 import rayflow
 from rayflow.config import PromptSource
 from rayflow.core.rows import Prompt
+from rayflow.core.schema import to_table
+from rayflow.core.seeds import derive
 from rayflow.errors import ConfigError, DataError, StageError
+from rayflow.pipeline.stages import draw, shuffled
 from rayflow.pipeline.stages.draw import DrawnPromptStage
+from rayflow.rounds import snapshots
 from rayflow.sources.read import read
 from rayflow.storage.artifact import Artifact
 
@@ -51,6 +56,54 @@ def test_a_draw_depends_on_its_seed_and_not_on_the_order_of_the_rows(tmp_path):
     backwards = write(tmp_path / "backwards.jsonl", tickets(reversed(range(1000))))
     assert drawn(ordered) == drawn(backwards) != drawn(ordered, seed=2)
     assert len(set(drawn(ordered))) == 50 and {each // 200 for each in drawn(ordered)} == {0, 1, 2, 3, 4}
+
+
+@pytest.fixture
+def rounds(tmp_path, monkeypatch):
+    """Draws successive rounds of 30 from a job's copy of 400 sorted tickets, which has 8 shards."""
+    monkeypatch.setattr(snapshots, "_SHARD_SIZE", 50)
+    monkeypatch.setattr(shuffled, "_BYTES_IN_MEMORY", 8_000)
+    source = PromptSource(path=write(tmp_path / "rows.jsonl", tickets(range(400))))
+    stage = DrawnPromptStage(name="prompts", source=source, shard_size=8, size=30, seed=0)
+
+    def of_round(number):
+        copy = snapshots.Snapshots(tmp_path)._stored(stage.undrawn, is_drawn=True)
+        earlier = tuple(tmp_path / f"round-{each}" for each in range(number))
+        own = replace(stage, seed=number, snapshot=copy, earlier_runs=earlier)
+        rows, stored = list(own.read()), Artifact(tmp_path / f"round-{number}" / "01-prompts")
+        if not stored.committed:
+            stored.begin(own.identity(), 1)
+            stored.shards.write(0, to_table(rows, Prompt))
+            stored.commit(0, 0)
+        return numbers(rows)
+
+    return of_round
+
+
+def test_a_round_of_a_large_file_hashes_one_shard_and_all_prompts_come_before_any_repeats(
+    rounds, monkeypatch
+):
+    hashed = []
+    monkeypatch.setattr(draw, "derive", lambda *names: hashed.append(names) or derive(*names))
+    first = rounds(0)
+    assert len(hashed) < 100 and {each // 100 for each in first} == {0, 1, 2, 3}
+    taken = first + [each for number in range(1, 14) for each in rounds(number)]
+    assert sorted(taken[:400]) == [*range(400)] and len(set(taken[390:])) == 30
+    assert rounds(0) == first and rounds(5) == taken[150:180]
+
+
+def test_a_copy_that_was_stored_unshuffled_keeps_its_draws(rounds, tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(snapshots, "store_shuffled", lambda *_: {})
+        first = rounds(0)
+    assert rounds(0) == first == drawn(str(tmp_path / "rows.jsonl"), seed=0)[:30]
+
+
+def test_a_corrupt_shuffled_copy_is_stored_again(rounds, tmp_path):
+    first = rounds(0)
+    for path in tmp_path.glob("datasets/*/shuffled/*.parquet"):
+        path.write_bytes(b"")
+    assert rounds(0) == first
 
 
 def test_the_failures_of_a_draw_are_held_against_the_whole_dataset(tmp_path):

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, fields
 from functools import cached_property
+from itertools import chain
 from typing import Any
 
 import pyarrow as pa
@@ -18,9 +19,10 @@ from rayflow.core.seeds import derive
 from rayflow.pipeline.plan import committed_stage
 from rayflow.pipeline.stages.base import StageContext
 from rayflow.pipeline.stages.prompts import NUM_UNDRAWN, PromptStage
+from rayflow.pipeline.stages.shuffled import shuffled_shards
 from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.read import Look, datasets_of, ignore
-from rayflow.storage.artifact import Artifact
+from rayflow.storage.artifact import Artifact, Shards
 from rayflow.storage.paths import Place
 
 _Order = Callable[[str], tuple[int, int]]
@@ -99,22 +101,33 @@ class DrawnPromptStage(PromptStage):
                 draw.failures.append(row)
 
     def _first_rows(self, snapshot: Artifact, order: _Order, draw: _Draw) -> Iterator[Prompt]:
-        """The ids decide, so only the rows that are drawn become records."""
+        """The ids decide, so only the rows that are drawn become records.
+
+        A shuffled copy is read from a seeded shard on, until it has given enough unused prompts.
+        """
         draw.num_usable = snapshot.manifest().num_rows
-        placed = (
-            (name, index) for index in range(snapshot.num_shards) for name in _shard_ids(snapshot, index)
-        )
-        drawn = heapq.nsmallest(self.size, placed, key=lambda each: order(each[0]))
-        chosen = pa.array([name for name, _ in drawn], pa.string())
-        for index in sorted({index for _, index in drawn}):
-            table = snapshot.shards.read(index)
+        shards, num_shuffled = shuffled_shards(snapshot)
+        if num_shuffled:
+            start = derive(self.seed, "draw") % num_shuffled
+            indices = [*range(start, num_shuffled), *range(start)]
+        else:
+            shards, indices = snapshot.shards, [*range(snapshot.num_shards)]
+        drawn: list[tuple[tuple[int, int], str, int]] = []
+        for index in indices:
+            placed = ((order(name), name, index) for name in _shard_ids(shards, index))
+            drawn = heapq.nsmallest(self.size, chain(drawn, placed))
+            if num_shuffled and sum(not num_uses for (num_uses, _), _, _ in drawn) == self.size:
+                break
+        chosen = pa.array([name for _, name, _ in drawn], pa.string())
+        for index in sorted({index for _, _, index in drawn}):
+            table = shards.read(index)
             yield from from_table(table.filter(pc.is_in(table["prompt_id"], chosen)), self.writes)
 
 
 def _ids(artifact: Artifact) -> Iterator[str]:
     for index in range(artifact.num_shards):
-        yield from _shard_ids(artifact, index)
+        yield from _shard_ids(artifact.shards, index)
 
 
-def _shard_ids(artifact: Artifact, index: int) -> list[str]:
-    return artifact.shards.read(index, ["prompt_id"])["prompt_id"].to_pylist()
+def _shard_ids(shards: Shards, index: int) -> list[str]:
+    return shards.read(index, ["prompt_id"])["prompt_id"].to_pylist()

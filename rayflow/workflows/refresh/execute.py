@@ -37,7 +37,6 @@ from rayflow.workflows.refresh.table.changes import (
     Request,
     begin,
     rows_of,
-    stored_prompts,
 )
 from rayflow.workflows.refresh.table.code_revisions import CodeRevisions
 from rayflow.workflows.refresh.table.delta import PreferenceTable, new_rows
@@ -55,6 +54,7 @@ from rayflow.workflows.refresh.table.recipe import (
 )
 from rayflow.workflows.refresh.table.rescore import rescored_changes
 from rayflow.workflows.refresh.table.stored_samples import stored_rows, with_policies
+from rayflow.workflows.refresh.table.stored_texts import stored_texts
 
 _KEEP_RESPONSES = frozenset({"reward", "selection", PROMPT, COLUMNS})
 """Reasons to compute a row again that leave its responses valid."""
@@ -196,7 +196,7 @@ class Refresh:
             base = self.base()
             is_paid = any(source.is_endpoint for source in self.config.sample.resolved_sources)
             if self.request.pools_held_out:
-                trained = stored_prompts(self.table, base.latest or 0, ())
+                trained = stored_texts(self.table, base.latest or 0)
                 self._warn(*store_held_out(self._undated, self.folder, self.request.days, trained))
             attempt, told = begin(self.folder.attempts, self.request, base, code.settings, self.config)
             keeps_responses = not _KEEP_RESPONSES.isdisjoint(attempt.counts["todo"])

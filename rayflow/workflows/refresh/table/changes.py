@@ -13,7 +13,7 @@ that is resumed after a kill does the same work even if the data files have grow
     pending.txt    "id day" of every prompt whose row is not promoted, with the day on which it was first computed
     days.txt       "id day" of every row of the daily files that were read
     dropped.jsonl  prompts that were left out, with reasons
-    plan.json      identity and counts; written last
+    plan.json      identity, counts and a fingerprint of the filters that all rows have passed; written last
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field, replace
 from functools import cache
-from itertools import chain, islice
+from itertools import chain, compress, islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -42,16 +42,17 @@ from rayflow.pipeline.method import Method
 from rayflow.plans.benchmarks import training_source
 from rayflow.sources.dedup import Deduplicator
 from rayflow.sources.given import EVERY_DAY, UNTIL, dated, grouped, without_days
-from rayflow.sources.read import deduplicator, read
-from rayflow.storage.artifact import differences
+from rayflow.sources.lookalikes import Lookalikes
+from rayflow.sources.read import boilerplate_of, deduplicator, read
+from rayflow.storage.artifact import differences, fingerprint
 from rayflow.storage.files import read_json, replacing, write_json
 from rayflow.storage.paths import Place, delete
 from rayflow.workflows.refresh.days import Days
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.table.day_rows import DayRows
-from rayflow.workflows.refresh.table.delta import PreferenceTable
+from rayflow.workflows.refresh.table.delta import BATCH_ROWS, PreferenceTable
 from rayflow.workflows.refresh.table.examples import as_prompt
-from rayflow.workflows.refresh.table.held_out import without_held_out
+from rayflow.workflows.refresh.table.held_out import Exclusions
 from rayflow.workflows.refresh.table.recipe import (
     PARTS,
     Recipe,
@@ -60,6 +61,7 @@ from rayflow.workflows.refresh.table.recipe import (
     needs_of_reward,
     recipe_of,
 )
+from rayflow.workflows.refresh.table.stored_texts import stored_texts, strings
 from rayflow.workflows.refresh.todo import line, read_back
 
 NEW, PROMPT, COLUMNS = "new", "prompt", "columns"
@@ -71,6 +73,8 @@ FILES = ("carried.txt", "restored.txt", TODO, PENDING, DAYS, "dropped.jsonl")
 """What a decision is written to, beside plan.json; only TODO, PENDING and DAYS are read once its attempt is done."""
 _MAX_ANNOUNCED, _MAX_ANNOUNCED_CHARACTERS = 5_000, 5_000_000
 """Of new prompts whose shingles are held in memory: about 100 MB."""
+_MAX_READ_TWICE = 5_000
+"""Stored prompts that the data may bring again, or a tenth of the table, before it counts as a copy of the table."""
 
 
 class KnownRow(NamedTuple):
@@ -186,21 +190,26 @@ class Changes:
         self._request = request
         self._folder = folder
         self._columns = needs_of_reward(config).columns
+        self._root = RefreshFolder(config.root)
+        self._day_rows = DayRows(self._root, base.maker.day_ids() if base.maker else {})
+        self._exclusions = Exclusions(config, self._root)
+        filters = self._exclusions.identity(request.pools_held_out)
+        self._filters = fingerprint(filters | {"dedup": config.selects and config.refresh.dedup.identity()})
+        self._touched = self._touched_rows()
         earlier = request.earlier_policies
-        self._head = known_rows(base.table, base.head, recipe, self._columns, earlier)
+        self._head = known_rows(base.table, base.head, recipe, self._columns, earlier, self._touched)
         self._promoted = self._head
         if base.latest != base.head:
             self._promoted = known_rows(base.table, base.latest, recipe, self._columns, earlier)
         self._resampled = oldest_off_policy(self._promoted, request.resample)
         self._first_days = base.maker.pending() if base.maker and base.latest != base.head else {}
-        self._root = RefreshFolder(config.root)
-        self._day_rows = DayRows(self._root, base.maker.day_ids() if base.maker else {})
         self._own_ids: set[str] = set()
         self._undone_ids: set[str] = set()
-        self._kept: set[str] = set()
+        self._untouched = self._untouched_rows()
+        self._kept = set(self._untouched)
         self._todo: Counter[str] = Counter()
         self._dropped: Counter[str] = Counter()
-        self._totals: Counter[str] = Counter()
+        self._totals = Counter(carried=len(self._untouched))
 
     def write(self, identity: dict[str, Any], settings: dict[str, Any]) -> dict[str, Any]:
         """Decide, and write the files; returns what plan.json holds.
@@ -221,7 +230,8 @@ class Changes:
             }
             dedup = stack.enter_context(deduplicator(self._config.prompts.train, self._config.refresh.dedup))
             kept = self._head.keys() | self._promoted.keys() if self._request.pools_held_out else ()
-            items = without_held_out(self._prompts(), self._config, self._root, kept)
+            files["carried"].write("\n".join([*self._untouched, ""]))
+            items = self._exclusions.applied(self._prompts(), kept)
             for item in self._announced(items, dedup) if self._config.selects and self._head else items:
                 failure = item if isinstance(item, Failure) else None
                 # A dataset may have several answers or pairs for one prompt.
@@ -246,8 +256,49 @@ class Changes:
         data: dict[str, Any] = {"identity": identity, "settings": settings, "counts": self._counts()}
         data["days"] = [*self._request.days.skipped, self._request.date]
         data["stamps"], data["replaced_days"] = self._request.days.stamps, self._request.replaced_days
+        data["filters"] = self._filters
         write_json(self._folder / "plan.json", data)
         return data
+
+    def _touched_rows(self) -> set[str] | None:
+        """The stored prompts that tonight's data has, has lost or may duplicate; None if any row may be affected.
+
+        The other rows have passed the same filters in the night that wrote the promoted version, and need no check.
+        """
+        base, config, request = self._base, self._config, self._request
+        if config.refresh.missing != "keep" or config.source == "given" or request.recompute:
+            return None
+        if base.head is None or base.head != base.latest or base.undone or base.maker is None:
+            return None
+        if base.unjudged != base.maker.name or (base.maker.plan or {}).get("filters") != self._filters:
+            return None
+        ids = {key for batch in base.table.batches(base.head, ["prompt_id"]) for key in strings(batch[0])}
+        touched, most = set[str](), max(_MAX_READ_TWICE, len(ids) // 10)
+        lookalikes = Lookalikes(config.refresh.dedup, boilerplate_of(config.prompts.train))
+        rows = (row for day, source in request.days.sources.items() for row in self._rows(day, source))
+        has_failures = len(ids) < base.maker.num_wanted and base.maker.todo.exists()
+        owed = (
+            row for row in (read_back(base.maker.todo) if has_failures else ()) if row.prompt_id not in ids
+        )
+        prompts, has_new = (row for row in chain(rows, owed) if isinstance(row, Prompt)), False
+        while batch := list(islice(prompts, BATCH_ROWS)):
+            touched.update(row.prompt_id for row in batch if row.prompt_id in ids)
+            if len(touched) > most:
+                return None
+            if config.selects and (new := [row for row in batch if row.prompt_id not in ids]):
+                last_turns = [replace(row, messages=row.messages[-1:]).text for row in new]
+                lookalikes.add([row.text for row in new], last_turns)
+                has_new = True
+        for texts in stored_texts(base.table, base.head) if has_new else ():
+            touched.update(compress(texts.ids, lookalikes.find(texts.whole, texts.last_turns)))
+        return touched | self._day_rows.removed(request.replaced_days)
+
+    def _untouched_rows(self) -> list[str]:
+        """The rows that are carried over without being read."""
+        if self._touched is None:
+            return []
+        checked = self._touched | self._resampled
+        return [key for key, row in self._head.items() if row.changed_part is None and key not in checked]
 
     def _is_stored(self, prompt: Prompt) -> bool:
         return prompt.prompt_id in self._head or prompt.prompt_id in self._promoted
@@ -313,7 +364,7 @@ class Changes:
             removed = self._day_rows.removed(
                 self._request.replaced_days if self._config.source != "given" else ()
             )
-            yield from self._missing(seen | removed)
+            yield from self._missing(seen.union(removed, self._untouched))
         yield from (
             item for item in self._read() if isinstance(item, Failure) or item.prompt_id not in self._head
         )
@@ -401,14 +452,15 @@ class Changes:
                 if version in base.undone:
                     self._undone_ids.add(prompt.prompt_id)
                 yield prompt
-        if base.maker is not None and base.maker.todo.exists():
+        is_complete = self._touched is not None and base.maker and len(self._head) == base.maker.num_wanted
+        if base.maker is not None and not is_complete and base.maker.todo.exists():
             written = base.table.written(base.maker.name) or 0
             for prompt in self._without_own_days(read_back(base.maker.todo)):
                 if prompt.prompt_id not in seen and not base.is_discarded(prompt.prompt_id, written):
                     yield prompt
 
     def _counts(self) -> dict[str, Any]:
-        gone = sum(key not in self._kept for key in self._head)
+        gone = len(self._head.keys() - self._kept)
         return {
             "read": self._totals["read"],
             "dropped": dict(self._dropped),
@@ -429,15 +481,18 @@ def known_rows(
     recipe: Recipe,
     columns: Sequence[str] | None = (),
     earlier_policies: Collection[str] = (),
+    with_columns: Collection[str] | None = None,
 ) -> Known:
     """The rows of a version, and whether today's recipe would make them again; none of no version.
 
     `columns` are those that the reward reads; None for all. A row of `earlier_policies` counts as today's policy's.
+    Only the rows `with_columns` get their digest, or all if that is None.
     """
     known: Known = {}
     if version is None:
         return known
-    metadata = ["metadata"] if columns is None or columns else []
+    is_digested = (columns is None or columns) and (with_columns is None or with_columns)
+    metadata = ["metadata"] if is_digested else []
 
     @cache  # a table has many rows, and few recipes
     def compared(*parts: str) -> tuple[str | None, bool]:
@@ -447,12 +502,19 @@ def known_rows(
             return recipe.changed_part(replace(made_by, policy=recipe.policy)), True
         return changed, False
 
-    for batch in table.batches(version, ["prompt_id", "content", "attempt", "date", *metadata, *PARTS]):
-        for row in batch.to_pylist():
-            changed, is_off_policy = compared(*map(row.get, PARTS))
-            digest = None if row.get("metadata") is None else columns_digest(row["metadata"], columns)
-            attempt, date = sys.intern(row["attempt"]), sys.intern(row["date"])
-            known[row["prompt_id"]] = KnownRow(row["content"], changed, digest, attempt, date, is_off_policy)
+    names = ["prompt_id", "content", "attempt", "date", *PARTS]
+    for batch in table.batches(version, [*names, *metadata]):
+        ids, contents, attempts, dates, *parts = (strings(batch[name]) for name in names)
+        digests: list[str | None] = [None] * len(ids)
+        for index, key in enumerate(ids if metadata else ()):
+            if with_columns is None or key in with_columns:
+                text = batch["metadata"][index].as_py()
+                digests[index] = None if text is None else columns_digest(text, columns)
+        rows = zip(ids, contents, digests, attempts, dates, map(compared, *parts), strict=True)
+        for key, content, digest, attempt, date, (changed, is_off_policy) in rows:
+            known[key] = KnownRow(
+                content, changed, digest, sys.intern(attempt), sys.intern(date), is_off_policy
+            )
     return known
 
 
@@ -467,8 +529,8 @@ def oldest_off_policy(rows: Known, fraction: float) -> set[str]:
 def stored_prompts(table: PreferenceTable, version: int, without: Collection[str]) -> Iterator[Prompt]:
     """The prompts of a version's rows, except some."""
     for batch in table.batches(version, schema_of(Prompt).names):
-        for prompt in from_table(pa.Table.from_batches([batch]), Prompt):
-            if prompt.prompt_id not in without:
+        if any(wanted := [key not in without for key in strings(batch["prompt_id"])]):
+            for prompt in from_table(pa.Table.from_batches([batch.filter(pa.array(wanted))]), Prompt):
                 yield prompt if prompt.metadata else replace(prompt, metadata="")  # null in older rows
 
 

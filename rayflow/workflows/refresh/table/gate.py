@@ -19,6 +19,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from functools import cached_property
 from typing import Any, Literal
 
 import numpy as np
@@ -28,9 +29,20 @@ import pyarrow.compute as pc
 from rayflow.config.refresh import GateOptions
 from rayflow.core import formatting as words
 from rayflow.workflows.refresh.folder import VersionRecord
-from rayflow.workflows.refresh.table.delta import PreferenceTable
-from rayflow.workflows.refresh.table.measure import COLUMNS, Drawn, Mean, Measures, compare, mean_of, measure
+from rayflow.workflows.refresh.table.delta import SCHEMA, PreferenceTable
+from rayflow.workflows.refresh.table.measure import (
+    COLUMNS,
+    NUMBERS,
+    Drawn,
+    Mean,
+    Measures,
+    changed_mean,
+    compare,
+    mean_of,
+    measure,
+)
 from rayflow.workflows.refresh.table.recipe import Recipe
+from rayflow.workflows.refresh.table.stored_texts import strings
 
 Z = 1.96
 KOLMOGOROV = 1.358
@@ -57,7 +69,8 @@ class Evidence:
     Attributes:
         whole: numbers of the new version.
         fresh: of its rows that the last promoted version lacks; None without such a version, or if they are all.
-        before: of the last promoted version, with `service` of one model's rows in it; None before the first.
+        before: of the last promoted version, with `service` of one model's rows in it; None before the first. It has
+            no `distinct`.
         version: the number of that version.
         distances: Kolmogorov-Smirnov distances of the rewards, by scope.
         wanted, failed: prompts that the table should have, and those of them that could not be computed.
@@ -409,14 +422,25 @@ class _Version:
         names, dates = (pa.array(sorted({each[i] for each in added}), pa.string()) for i in (0, 1))
         return replace(self, where=pc.field("attempt").isin(names) & pc.field("date").isin(dates))
 
-    def _attempts(self) -> set[tuple[str, str]]:
-        batches = (batch.to_pydict() for batch in self(["attempt", "date"]))
-        return {each for batch in batches for each in zip(batch["attempt"], batch["date"], strict=True)}
+    def missing_from(self, other: _Version) -> _Version:
+        """The rows that another version lacks, or has from another attempt."""
+        mine, others = (
+            pc.binary_join_element_wise(each.keys["prompt_id"], each.keys["attempt"], " ")
+            for each in (self, other)
+        )
+        rows = self.keys.filter(pc.invert(pc.is_in(mine, others)))
+        ids, dates = rows["prompt_id"].combine_chunks(), rows["date"].unique()
+        return replace(self, where=pc.field("prompt_id").isin(ids) & pc.field("date").isin(dates))
 
-    def ids(self) -> set[str]:
-        """Its prompts."""
-        batches = self(["prompt_id"])
-        return {key for batch in batches for key in batch.column("prompt_id").to_pylist()}
+    def _attempts(self) -> set[tuple[str, str]]:
+        found = self.keys.group_by(["attempt", "date"], use_threads=False).aggregate([]).to_pydict()
+        return set(zip(found["attempt"], found["date"], strict=True))
+
+    @cached_property
+    def keys(self) -> pa.Table:
+        """Each row's prompt id, attempt and date."""
+        names = ["prompt_id", "attempt", "date"]
+        return pa.Table.from_batches(self(names), pa.schema(map(SCHEMA.field, names)))
 
 
 def examine(
@@ -436,7 +460,8 @@ def examine(
         tried: what this refresh did.
     """
     rows = _Version(table, version)
-    whole = measure(rows(), tried.verifier)
+    old = None if baseline is None else _Version(table, baseline.version)
+    whole = _measure_version(rows, old, baseline, tried.verifier)
     if whole.rows and not whole.pairs:  # one day may bring no pair, but a table without any teaches nothing
         whole = replace(whole, paired=Mean(0.0, 0.0 if whole.rows > 1 else math.inf))
     days = _days(rows, tried)
@@ -447,17 +472,16 @@ def examine(
         failed=tried.failed,
         days={day: found for day, (_, found) in days.items()},
     )
-    if baseline is None:
+    if baseline is None or old is None:
         drawn = {name: compare(name, (rows, whole), None) for name in ("rewards", "num_tokens")}
     else:
-        old = _Version(table, baseline.version)
-        before = measure(old())
+        before = measure(old(NUMBERS))
         drawn = {name: compare(name, (rows, whole), (old, before)) for name in ("rewards", "num_tokens")}
         new = rows.computed_since(old)
         fresh, last = measure(new(), tried.verifier), Recipe(**baseline.recipe)
         is_like_old = tried.service is None or tried.has_earlier_policies
         peers, policy = (old, last.policy) if is_like_old else _peers(old, tried.recipe, last)
-        reference = (peers, before if peers is old else measure(peers()))
+        reference = (peers, before if peers is old else measure(peers(NUMBERS)))
         scopes = {"whole": (rows, whole), "fresh": (new, fresh), **days}
         evidence = replace(
             evidence,
@@ -469,7 +493,7 @@ def examine(
                 for scope, found in scopes.items()
                 if found[1].rows
             },
-            lost=_lost(old.ids(), rows.ids()),
+            lost=_lost(old.keys["prompt_id"], rows.keys["prompt_id"]),
             reward_changed=last.reward != tried.recipe.reward,
             is_retrained=_has_other_weights((baseline.settings or {}).get("reward", {}), tried.reward),
             model_changed=tried.recipe.changed_part(replace(last, policy=policy)) == "policy",
@@ -497,6 +521,24 @@ def examine(
     return Findings(evidence, tuple(judge(options, evidence)), shown["rewards"], shown["num_tokens"])
 
 
+def _measure_version(
+    rows: _Version, old: _Version | None, baseline: VersionRecord | None, verifier: bool
+) -> Measures:
+    """The responses are most of a table's bytes, so only those that differ from the baseline's are read."""
+    known = {} if baseline is None else baseline.measures.get("whole", {})
+    value, error = (known.get("distinct", {}).get(key) for key in ("value", "error"))
+    if old is None or value is None or error is None or known["rows"] != old.keys.num_rows:
+        return measure(rows(), verifier)
+    gone = old.missing_from(rows)
+    if 2 * gone.keys.num_rows > known["rows"]:
+        return measure(rows(), verifier)
+    removed, added = measure(gone()), measure(rows.missing_from(old)())
+    distinct = changed_mean(
+        (Mean(value, error), known["rows"]), (removed.distinct, removed.rows), (added.distinct, added.rows)
+    )
+    return replace(measure(rows(NUMBERS), verifier), distinct=distinct)
+
+
 def _has_other_weights(*rewards: Mapping[str, Any]) -> bool:
     before, now = (each.get("score", {}).get("models") for each in rewards)
     return bool(before and now and before != now)
@@ -517,8 +559,8 @@ def _peers(old: _Version, recipe: Recipe, last: Recipe) -> tuple[_Version, str]:
     counts: Counter[str] = Counter()
     newest: dict[str, str] = {}
     for batch in old(["policy", "date"]):
-        for policy, day in zip(*(batch.column(name).to_pylist() for name in ("policy", "date")), strict=True):
-            counts[policy] += 1
+        for (policy, day), number in Counter(zip(*map(strings, batch.columns), strict=True)).items():
+            counts[policy] += number
             newest[policy] = max(day, newest.get(policy, ""))
     own = [policy for policy in counts if recipe.changed_part(replace(recipe, policy=policy)) is None]
     others = ([policy] for policy in sorted(counts, key=newest.__getitem__, reverse=True))
@@ -543,5 +585,5 @@ def _part(found: Measures, whole: Measures) -> Measures | None:
     return found if 0 < found.rows < whole.rows else None
 
 
-def _lost(before: set[str], after: set[str]) -> float:
-    return len(before - after) / len(before) if before else 0.0
+def _lost(before: pa.ChunkedArray, after: pa.ChunkedArray) -> float:
+    return len(before.filter(pc.invert(pc.is_in(before, after)))) / len(before) if len(before) else 0.0

@@ -13,6 +13,7 @@ from rayflow.config import PromptSource
 from rayflow.config.refresh import INITIAL_DAY, RefreshConfig, for_date
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import DataError
+from rayflow.sources.dedup import normalized
 from rayflow.sources.read import read
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.files import replacing
@@ -21,38 +22,49 @@ from rayflow.workflows.refresh.corrections import with_first_template
 from rayflow.workflows.refresh.days import Days, has_prompts, has_rows
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.table.deleted import DeletedRows, text_key
+from rayflow.workflows.refresh.table.stored_texts import Texts
 from rayflow.workflows.refresh.todo import line, read_back, todo_source
 
 HELD_OUT, DELETED = "in prompts.evaluation", "deleted from the table"
 
 
-def without_held_out(
-    rows: Iterable[Prompt | Failure], config: RefreshConfig, folder: RefreshFolder, kept: Collection[str]
-) -> Iterator[Prompt | Failure]:
-    """The rows, with a `Failure` in place of each held-out or deleted prompt. The ids in `kept` are never held out."""
-    source, reasons = config.prompts.evaluation, dict[str, str]()
-    if config.refresh.promote is not None and source is not None:
-        earlier = (row for day in stored_days(folder) for row in read_back(day_file(folder, day)))
-        reasons = dict.fromkeys(map(text_key, chain(_usable(source), earlier)), HELD_OUT)
-    deleted = DeletedRows(folder.deleted_keys())
-    for row in rows:
-        reason = reasons.get(text_key(row)) if reasons and isinstance(row, Prompt) else None
-        if isinstance(row, Prompt) and row in deleted:
-            reason = DELETED
-        if reason is None or (reason == HELD_OUT and row.prompt_id in kept):
-            yield row
-        else:
-            yield Failure(prompt_id=row.prompt_id, reason=reason, detail=config.prompts.train.name)
+class Exclusions:
+    """The held-out and the deleted prompts."""
+
+    def __init__(self, config: RefreshConfig, folder: RefreshFolder) -> None:
+        source, self._name, self._held_out = config.prompts.evaluation, config.prompts.train.name, set[str]()
+        if config.refresh.promote is not None and source is not None:
+            earlier = (row for day in stored_days(folder) for row in read_back(day_file(folder, day)))
+            self._held_out = set(map(text_key, chain(_usable(source), earlier)))
+        self._deleted = folder.deleted_keys()
+
+    def identity(self, keeps_stored: bool) -> dict[str, list[str]]:
+        """What decides which stored rows are excluded. With `keeps_stored`, no stored row is held out."""
+        return {"held_out": [] if keeps_stored else sorted(self._held_out), "deleted": sorted(self._deleted)}
+
+    def applied(self, rows: Iterable[Prompt | Failure], kept: Collection[str]) -> Iterator[Prompt | Failure]:
+        """The rows, with a `Failure` in place of each excluded prompt. The ids in `kept` are never held out."""
+        deleted = DeletedRows(self._deleted)
+        for row in rows:
+            if isinstance(row, Failure):
+                yield row
+            elif row in deleted:
+                yield Failure(prompt_id=row.prompt_id, reason=DELETED, detail=self._name)
+            elif self._held_out and row.prompt_id not in kept and text_key(row) in self._held_out:
+                yield Failure(prompt_id=row.prompt_id, reason=HELD_OUT, detail=self._name)
+            else:
+                yield row
 
 
 def store_held_out(
-    config: RefreshConfig, folder: RefreshFolder, days: Days, table: Iterable[Prompt]
+    config: RefreshConfig, folder: RefreshFolder, days: Days, table: Iterable[Texts]
 ) -> list[str]:
     """Keep the held-out rows of the days that a night reads, and of earlier days that have no copy yet.
 
     A prompt that is in the `table` has trained, and is skipped. Returns a warning for each unreadable file.
     """
-    trained, deleted, warnings = set(map(text_key, table)), DeletedRows(folder.deleted_keys()), []
+    trained = {hash(normalized(text)) for batch in table for text in batch.whole}
+    deleted, warnings = DeletedRows(folder.deleted_keys()), []
     uncopied = {INITIAL_DAY, *folder.finished_days()}.difference(stored_days(folder))
     configs = {day: with_first_template(config, folder, day) for day in uncopied} | days.configs
     folder.held_out.mkdir(exist_ok=True)
@@ -61,8 +73,8 @@ def store_held_out(
         assert source is not None
         try:
             if has_prompts(source):
-                rows = (row for row in _usable(source) if text_key(row) not in trained and row not in deleted)
-                write_rows(day_file(folder, day), rows)
+                rows = (row for row in _usable(source) if hash(normalized(row.text)) not in trained)
+                write_rows(day_file(folder, day), (row for row in rows if row not in deleted))
             elif day in days.sources and source.name == days.sources[day].name:
                 write_rows(day_file(folder, day), ())
         except DataError as error:

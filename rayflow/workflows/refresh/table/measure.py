@@ -28,6 +28,8 @@ COLUMNS = (
     "margins",
     "attempt",
 )
+NUMBERS = tuple(name for name in COLUMNS if name not in ("responses", "episodes"))
+"""Enough for every measure but `distinct`, at a small fraction of the bytes."""
 FINE = 64
 """Bins per drawn bin, in which distributions are compared."""
 
@@ -122,7 +124,7 @@ def measure(batches: Iterable[pa.RecordBatch], verifier: bool = False) -> Measur
         # There are more of them than rewards where a further draw could not be scored.
         tokens, responses_each = flat(table.column("num_tokens"))
         margins, counts = flat(table.column("margins"))
-        texts = table.column("responses").to_pylist()
+        texts = table.column("responses").to_pylist() if "responses" in table.column_names else []
         if "episodes" in table.column_names:
             texts = [
                 whole_texts(text, own or ())
@@ -196,6 +198,20 @@ def mean_of(values: np.ndarray) -> Mean:
     sums = _Sums()
     sums.add(values)
     return sums.mean
+
+
+def changed_mean(before: tuple[Mean, int], removed: tuple[Mean, int], added: tuple[Mean, int]) -> Mean:
+    """The mean after some prompts were removed and others added. Each mean comes with its number of prompts."""
+    parts = [(sign, *each) for sign, each in ((1, before), (-1, removed), (1, added)) if each[1]]
+    n = sum(sign * size for sign, _, size in parts)
+    if not n:
+        return Mean(math.nan, math.inf)
+    value = sum(sign * size * mean.value for sign, mean, size in parts) / n
+    squares = sum(
+        sign * size * ((mean.error**2 * (size - 1) if size > 1 else 0.0) + (mean.value - value) ** 2)
+        for sign, mean, size in parts
+    )
+    return Mean(value, math.sqrt(max(0.0, squares) / (n - 1) / n) if n > 1 else math.inf)
 
 
 def compare(
