@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from dataclasses import dataclass, field, fields
+from functools import cache, lru_cache
 from typing import Annotated, Any, ClassVar, TypeVar
 
 from pydantic import (
@@ -146,6 +147,7 @@ def build(family: str, options: KindOptions) -> Any:
     return chosen(options)
 
 
+@lru_cache(maxsize=256)
 def takes_options(chosen: Any) -> bool:
     """Whether a class can be made from its options."""
     try:
@@ -165,8 +167,13 @@ def setting(default: Any) -> Any:
 
 def declared(record: type[Record], part: object, options: object = None) -> Record:
     """What a part needs, as a dataclass: its attributes of the fields' names, and their defaults where it has none."""
-    values = {
-        each.name: getattr(options if each.metadata else part, each.name, each.default)
-        for each in fields(record)  # type: ignore[arg-type]
-    }
-    return record(**values)
+    needs = _needs_of(record)  # type: ignore[arg-type]
+    return record(
+        **{name: getattr(options if is_set else part, name, default) for name, is_set, default in needs}
+    )
+
+
+@cache
+def _needs_of(record: Any) -> tuple[tuple[str, bool, Any], ...]:
+    """Each field's name, whether it is a setting, and its default. Rewards are asked for every row."""
+    return tuple((each.name, bool(each.metadata), each.default) for each in fields(record))

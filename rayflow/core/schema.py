@@ -146,6 +146,8 @@ def join(tables: Sequence[pa.Table]) -> pa.Table:
     one name the later table's stands: a score takes the place of the one that came with the data.
     """
     base = tables[-1]
+    if all(table.column("prompt_id").equals(base.column("prompt_id")) for table in tables[:-1]):
+        return pa.table({name: table.column(name) for table in tables for name in table.column_names})
     ids = base.column("prompt_id").to_pylist()
     positions = [
         {key: i for i, key in enumerate(table.column("prompt_id").to_pylist())} for table in tables[:-1]

@@ -6,6 +6,7 @@ import atexit
 import json
 import operator
 import os
+import re
 import sys
 import threading
 import warnings
@@ -34,6 +35,7 @@ from rayflow.sources.read import read_row
 
 MAX_KEPT = 8
 """Rewards that stay set up; the least recently used one is closed first."""
+_MARKER = re.compile("|".join(re.escape(marker) for each in KNOWN for marker in (each.opened, each.closed)))
 
 
 class _Block(Options):
@@ -143,7 +145,9 @@ def score_row(
 def _rewards(reward: Any, prompt: Prompt, texts: list[str]) -> tuple[np.ndarray, list[RewardError]]:
     """A failure costs only its own response, unless the rewards of a group depend on each other."""
     try:
-        answers = [answer_in(text, KNOWN, prompt.prompt or _opening_of(text)) for text in texts]
+        answers = texts
+        if _MARKER.search("\n".join([prompt.prompt or "", *texts])):
+            answers = [answer_in(text, KNOWN, prompt.prompt or _opening_of(text)) for text in texts]
         thoughts = [text[: len(text) - len(answer)] for text, answer in zip(texts, answers, strict=True)]
         unfinished = np.array(
             [bool(trace) and not answer for trace, answer in zip(thoughts, answers, strict=True)]

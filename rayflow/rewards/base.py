@@ -249,6 +249,8 @@ class RewardNeeds:
 def reward_needs(reward: Any) -> RewardNeeds:
     """What a reward declares; the defaults for None."""
     own = declared(RewardNeeds, reward, getattr(reward, "options", None))
+    if own.guards is None and not own.pairwise:
+        return own
     guards = (
         own.guards if isinstance(own.guards, Guards) else None
     )  # a plugin may have its own setting of this name
@@ -361,13 +363,13 @@ class Scoring:
     reasons: tuple[str, ...] = ()
 
 
-def missing_eos_penalty(reward: Any) -> float:
+def missing_eos_penalty(reward: Any, needs: RewardNeeds | None = None) -> float:
     """Its `missing_eos_penalty`; 0 where it has no such setting.
 
     Raises:
         ConfigError: a pairwise reward has one: its labels and win rates come from comparisons, which would not know it.
     """
-    needs = reward_needs(reward)
+    needs = needs or reward_needs(reward)
     found = float(needs.missing_eos_penalty)
     if found and needs.pairwise:
         raise ConfigError(
@@ -432,7 +434,7 @@ def scored(
         rewards, reasons = explained.rewards, tuple(redacted.get(each, each) for each in explained.reasons)
     else:
         rewards = reward.score(prompt, responses, *more)
-    rewards, penalty = np.asarray(rewards, np.float64), missing_eos_penalty(reward)
+    rewards, penalty = np.asarray(rewards, np.float64), missing_eos_penalty(reward, needs)
     if needs.guards is not None and rewards.shape == (len(responses),):
         violations = [faults[0] if faults else "" for faults in guard_faults(needs, prompt, responses)]
         lowered = rewards - needs.guards.penalty * np.array([bool(each) for each in violations])

@@ -23,7 +23,7 @@ from pydantic import Field, field_validator
 from rayflow.core.rows import Prompt
 from rayflow.errors import ConfigError, RewardError, StageError
 from rayflow.models.resolve import load_tokenizer
-from rayflow.rewards.base import PointwiseOptions, reward_needs
+from rayflow.rewards.base import PointwiseOptions
 from rayflow.rewards.by_task import ByTaskReward
 from rayflow.rewards.functions.calls import LoadedFunction
 from rayflow.rewards.functions.columns import columns_read, expects_reasoning
@@ -242,7 +242,7 @@ def rules_in(reward: Any, prompt: Prompt | None = None) -> Iterator[RuleReward]:
     elif isinstance(reward, ByTaskReward) and prompt is not None:
         yield from rules_in(reward.reward_of(prompt), prompt)
     else:
-        for member in reward_needs(reward).members:
+        for member in getattr(reward, "members", ()):
             yield from rules_in(member, prompt)
 
 

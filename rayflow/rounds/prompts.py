@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from array import array
+from collections.abc import Sequence
 from dataclasses import replace
 from itertools import islice
 
@@ -22,6 +24,8 @@ _MIN_PROMPTS, _MIN_RESPONSES = 128, 160
 """A validation is not cut below these sizes: on less, rounds would be chosen by chance."""
 FEW_PROMPTS = 16
 """On fewer, chance alone decides between rounds."""
+_known_positions: dict[tuple[str, str], Sequence[float]] = {}
+"""By a dataset's settings and content. They take a pass over the file, and one command plans its job several times."""
 
 
 def validation_size(prompts_per_round: int) -> int:
@@ -100,13 +104,17 @@ def grown_validation(config: RunConfig, first: Validation) -> Validation:
     )
 
 
-def _positions(source: PromptSource) -> list[float]:
+def _positions(source: PromptSource) -> Sequence[float]:
     """The hashes of a dataset's rows, the highest first."""
-    keys, rows = split_keys(source), read(source, Prompt)
-    return sorted((position_of(keys.key(row)) for row in rows if isinstance(row, Prompt)), reverse=True)
+    name = source.model_dump_json(), source_digest(source)
+    if name not in _known_positions:
+        keys, rows = split_keys(source), read(source, Prompt)
+        positions = (position_of(keys.key(row)) for row in rows if isinstance(row, Prompt))
+        _known_positions[name] = array("d", sorted(positions, reverse=True))
+    return _known_positions[name]
 
 
-def _lowest(positions: list[float], size: int) -> float | None:
+def _lowest(positions: Sequence[float], size: int) -> float | None:
     """The hash from which `size` rows lie; None if that is all of them."""
     return positions[size - 1] if len(positions) > size else None
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from itertools import chain
 from typing import NamedTuple
 
 from rayflow.core.rows import Example, Prompt
@@ -47,24 +48,23 @@ class Benchmarks:
         self._places: dict[tuple[str, ...], list[tuple[int, int]]] = defaultdict(list)
         self._terse: set[int] = set()
         given = [Question(*question) for question in questions]
-        sizes, counts = Counter(each.file for each in given), Counter[tuple[str, tuple[str, ...]]]()
-        for text, file, _ in given:
-            counts.update((file, run) for run in set(_runs(_words(text))))
-        instructions = {
-            (file, run)
-            for (file, run), count in counts.items()
-            if count > max(1, sizes[file] / 2) or count >= max(_MANY, _MANY_FRACTION * sizes[file])
-        }
-        del counts
+        all_words, instructions = [_words(each.text) for each in given], {}
+        for file, size in Counter(each.file for each in given).items():
+            own_words = (words for words, each in zip(all_words, given, strict=True) if each.file == file)
+            counts = Counter(chain.from_iterable(set(_runs(words)) for words in own_words))
+            most, many = max(1, size / 2), max(_MANY, _MANY_FRACTION * size)
+            instructions[file] = {run for run, count in counts.items() if count > most or count >= many}
         self._shared: dict[int, set[int]] = {}
         for number, (text, file, is_terse) in enumerate(given):
-            words, shared = _words(text), set[int]()
+            words, shared, common = all_words[number], set[int](), instructions[file]
             for place, run in enumerate(_runs(words)):
-                if (file, run) in instructions:
+                if common and run in common:
                     shared.update(range(place, place + _SIZE))
                 else:
                     self._places[run].append((number, place))
-            own = tuple(word for place, word in enumerate(words) if place not in shared) or words
+            own = words
+            if shared:
+                own = tuple(word for place, word in enumerate(words) if place not in shared) or words
             self._questions.append((text, file, len(own)))
             if shared:
                 self._shared[number] = shared
@@ -77,15 +77,17 @@ class Benchmarks:
         """Which question stands in a row, in words; "" for none."""
         said = row.prompt if row.prompt is not None else row.messages[-1]["content"] if row.messages else ""
         originals = original_questions(row)[:1] if self._short else ()
-        for asked in map(_words, dict.fromkeys((said, *originals))):
+        for asked in map(_words, dict.fromkeys((said, *originals)) if self._short else ()):
             if asked and asked in self._short:
                 return self._told(self._short[asked], 1.0)
         covered: dict[int, set[int]] = defaultdict(set)
         answers = row.responses if isinstance(row, Example) else ()
         for text in (row.text, *answers, row.target or ""):
-            for places in filter(None, map(self._places.get, _runs(_words(text)))):
+            for places in filter(None, map(self._places.get, _runs(_words(text)) if text else ())):
                 for number, place in places:
                     covered[number].update(range(place, place + _SIZE))
+        if not covered:
+            return ""
         for number in covered.keys() & self._shared:
             covered[number] -= self._shared[number]
         shares = {number: len(places) / self._questions[number][2] for number, places in covered.items()}

@@ -234,7 +234,11 @@ def _number(data: bytes) -> int:
 
 def normalized(text: str) -> str:
     """Case, Unicode form and white space evened out."""
-    return " ".join(unicodedata.normalize("NFKC", text).casefold().split())
+    text = unicodedata.normalize("NFKC", text).casefold()
+    # Of all white space, only the blank is printable. Most lines need no split.
+    if text.isprintable() and "  " not in text:
+        return text.strip()
+    return " ".join(text.split())
 
 
 _EMPTY = 0

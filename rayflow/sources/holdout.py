@@ -62,7 +62,9 @@ class SplitKeys:
         if self._rule == "exact":
             return next((turn["content"] for turn in row.messages if turn["role"] == "user"), row.text)
         *earlier, last = user_messages(row)
-        return next((text for text in earlier if _digest(text) not in self._common), last)
+        return (
+            next((text for text in earlier if _digest(text) not in self._common), last) if earlier else last
+        )
 
     @cached_property
     def _common(self) -> set[str]:

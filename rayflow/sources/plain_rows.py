@@ -45,6 +45,7 @@ _SHORTEST = 20
 """A shorter question may stand for an empty cell, as "n/a" does."""
 _STRUCTURED = ("[", "{", "array(")
 _MAX_SHAPES = 256
+_NO_RESPONSES: dict[str, Any] = {"responses": (), "pairs": (), "rewards": np.empty(0)}
 
 
 @dataclass(frozen=True)
@@ -68,7 +69,7 @@ class PlainRows:
 
     def __init__(self, source: PromptSource, prompts_only: bool, with_metadata: bool = True) -> None:
         self._source, self._prompts_only, self._with_metadata = source, prompts_only, with_metadata
-        self._template, self._paths = source.prompt_template, source.paths
+        self._template, self._paths, self._task = source.prompt_template, source.paths, source.task
         self._fields = template_fields(self._template or "")
         self._columns = lru_cache(maxsize=_MAX_SHAPES)(self._question_and_target)
         self._readings: dict[_Shape, _Reading | None] = {}
@@ -122,13 +123,12 @@ class PlainRows:
         messages: tuple[Message, ...] = () if text else ({"role": "user", "content": question},)
         name = prompt_id(text, messages, () if target is None or self._prompts_only else (target,))
         fields: dict[str, Any] = {"prompt_id": name, "prompt": text, "messages": messages, "target": target}
+        made = Prompt(**fields) if self._prompts_only else Example(**fields, **_NO_RESPONSES)
         if with_metadata:
-            fields["metadata"] = metadata_of(
-                row, Prompt(**fields), reading.roles, source=self._source.task, from_table=from_table
-            )
-        if self._prompts_only:
-            return Prompt(**fields)
-        return Example(**fields, responses=(), pairs=(), rewards=np.empty(0))
+            # Nobody else has the record yet, and a second one would add a tenth to the time of a row.
+            metadata = metadata_of(row, made, reading.roles, source=self._task, from_table=from_table)
+            object.__setattr__(made, "metadata", metadata)
+        return made
 
     def _texts(self, row: dict[str, Any]) -> tuple[str, str | None] | None:
         """A row's question and target; None if either may hold more than a text."""

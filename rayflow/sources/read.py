@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from itertools import chain, islice
 from typing import Any
 
@@ -39,6 +39,7 @@ from rayflow.sources.holdout import IN_OTHER_UNIT, Split, SplitKeys, in_range
 from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.metadata import json_value
 from rayflow.sources.options import PromptSource, Role
+from rayflow.sources.plain_rows import PlainRows
 from rayflow.sources.prompt_template import fixed_texts
 from rayflow.sources.published import original_questions
 from rayflow.sources.row_reader import FIRST_ROWS, Look, RowReader, ignore
@@ -150,9 +151,16 @@ def read_row(row: Mapping[str, Any]) -> Prompt:
         raise DataError(f"A row must be a mapping of column names to values, got {type(row).__name__}.")
     limits.check_row(dict(row))
     try:
-        return RowReader(PromptSource(path="row"), prompts_only=True).single(json_value(row))
+        values, (source, plain) = json_value(row), _of_single_rows()
+        return plain.record(values, False) or RowReader(source, prompts_only=True).single(values, plain)
     except RowError as error:
         raise RowError(error.reason, f"The row cannot be read ({error.reason}): {error}") from None
+
+
+@cache
+def _of_single_rows() -> tuple[PromptSource, PlainRows]:
+    source = PromptSource(path="row")
+    return source, PlainRows(source, prompts_only=True)
 
 
 def _records(

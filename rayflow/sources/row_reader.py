@@ -151,12 +151,12 @@ class RowReader:
                 self._resolve([self._named.apply(values) for values in self._readable(first)])
                 self._resolutions[key], rows = self._resolution, chain(first, rows)
             self._use(self._resolutions[key])
-        path, from_table = None, False
+        path, file, from_table = None, "", False
         for count, (row, task) in enumerate(rows, start=1):
             if row.path is not path:
-                path, from_table = row.path, form_of(row.path.name) in _TABLES
+                path, file, from_table = row.path, str(row.path), form_of(row.path.name) in _TABLES
                 self._is_columnar = form_of(row.path.name) in _COLUMNAR
-            where, self._last = f"{row.path}, row {row.number}", row.values
+            where, self._last = f"{file}, row {row.number}", row.values
             try:
                 if (values := self._values(row, task)) is not row.values:
                     row = row._replace(values=values)
@@ -269,12 +269,16 @@ class RowReader:
         if not text or (text == "[]" and self._source.target_list == "first"):
             raise RowError(UNLABELLED, f"'{path}' is empty")
 
-    def single(self, values: dict[str, Any]) -> Prompt:
-        """The record of a row that is the whole source."""
+    def single(self, values: dict[str, Any], plain: PlainRows) -> Prompt:
+        """The record of a row that is the whole source. `plain` learns from it."""
         row = self._named.apply(values)
         self._resolve([row])
         self._use(self._resolution)
-        return list(self._cuts(row))[-1] if self._is_cut(row) else self._with_metadata(row)
+        if self._is_cut(row):
+            return list(self._cuts(row))[-1]
+        made = self._with_metadata(row)
+        plain.learn(values, False, made, self._roles or {})
+        return made
 
     def _is_cut(self, row: NamedRow) -> bool:
         """Whether a row is read by `next_turns`. Preferences whose answers are read have a layout of their own."""

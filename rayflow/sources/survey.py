@@ -125,8 +125,10 @@ class Survey:
     def look(self, row: Canonical) -> None:
         """Note what was understood of a row, whatever becomes of it."""
         for name, use in row.uses().items():
-            if name in self.columns or len(self.columns) < _COLUMNS:
-                self.columns.setdefault(name, Counter())[use] += 1
+            if name not in self.columns and len(self.columns) < _COLUMNS:
+                self.columns[name] = Counter()
+            if name in self.columns:
+                self.columns[name][use] += 1
                 if name not in row.columns.given:
                     self.turn_keys.add(name)
         self._last = row
@@ -147,8 +149,9 @@ class Survey:
         self.num_texts += row.prompt is not None
         self.num_quoting += row.prompt is not None and _quotes_token(row.prompt)
         if row.prompt is None:
-            self.num_rendered += is_templated(row.question) or bool(_OPEN_TURN.search(row.question))
-        self.num_wrapped += any(_is_wrapped(each.text) for each in episodes_of(row.metadata))
+            self.num_rendered += is_templated(asked := row.question) or bool(_OPEN_TURN.search(asked))
+        if episodes := episodes_of(row.metadata):
+            self.num_wrapped += any(_is_wrapped(each.text) for each in episodes)
         if len(self.kept) < _KEPT:
             self.kept.append(row)
         answers = [row.target or ""]

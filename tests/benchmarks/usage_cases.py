@@ -194,11 +194,13 @@ def _evaluate(project: Project) -> Sides:
     }
 
     def floor() -> None:
-        rows, others = (plain.sampled(plain.prompts(path), 4) for _ in range(2))
-        wins = np.mean([np.greater(a["rewards"], b["rewards"]) for a, b in zip(rows, others, strict=True)], 1)
-        rng = np.random.default_rng(0)
-        np.quantile([rng.choice(wins, len(wins)).mean() for _ in range(10_000)], [0.025, 0.975])
-        plain.store(rows + others)
+        """The win rate and the KL with their intervals, but no diversity, length control or report."""
+        rows, others, for_kl = (plain.sampled(plain.prompts(path), n, project.model) for n in (4, 4, 2))
+        wins = [np.greater(a["rewards"], b["rewards"]).mean() for a, b in zip(rows, others, strict=True)]
+        policy, baseline = (plain.logprobs(project.model, for_kl) for _ in range(2))
+        plain.interval(np.array(wins))
+        plain.interval((policy - baseline).mean(axis=1))
+        plain.store(rows + others + for_kl)
 
     return partial(command, "evaluate", project.file(settings)), floor
 
@@ -280,9 +282,8 @@ def _try_reward(project: Project) -> Sides:
 @case("check-judge", 300)
 def _check_judge(project: Project) -> Sides:
     path = project.pairs()
-    return partial(command, "check-judge", path, f"--reward={json.dumps(REWARD)}"), partial(
-        plain.prompts, path
-    )
+    ours = partial(command, "check-judge", path, f"--reward={json.dumps(REWARD)}")
+    return ours, partial(plain.agreement, path)
 
 
 @case("score", 1_000, "rayflow.score")
@@ -292,9 +293,7 @@ def _score(project: Project) -> Sides:
     responses = [row["answer"] for row in rows[:8]]
     return (
         lambda: [rayflow.score("exact", row, responses) for row in rows],
-        lambda: [
-            np.array([each.strip().lower() == row["answer"] for each in responses], float) for row in rows
-        ],
+        lambda: [plain.exact_match(row, responses) for row in rows],
     )
 
 

@@ -6,6 +6,7 @@ import asyncio
 import csv
 import hashlib
 import json
+import unicodedata
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
@@ -76,15 +77,18 @@ def without_near_duplicates(rows: list[Row]) -> list[Row]:
     return kept
 
 
-def sampled(rows: list[Row], num_candidates: int = NUM_CANDIDATES) -> list[Row]:
+def sampled(rows: list[Row], num_candidates: int = NUM_CANDIDATES, model: str = "fake") -> list[Row]:
     """With the fake engine's responses, and their numbers of words as rewards."""
     engine = FakeEngine(FakeEngine.Config())
-    engine.setup("fake")
+    engine.setup(model)
     sampling = SamplingOptions(num_candidates=num_candidates, max_tokens=MAX_TOKENS)
 
     async def sample() -> None:
         for row in rows:
-            ids = np.array(engine.tokenizer.apply_chat_template(row["messages"], True), np.int32)
+            text = engine.tokenizer.apply_chat_template(
+                row["messages"], add_generation_prompt=True, tokenize=False
+            )
+            ids = np.array(engine.tokenizer(text)["input_ids"], np.int32)
             made = await engine.generate(ids, sampling, 0)
             row.update(prompt_ids=ids, responses=made.responses, token_ids=list(made.token_ids))
             row.update(logprobs=made.logprobs, rewards=[len(each.split()) for each in made.responses])
@@ -123,8 +127,57 @@ def export(path: str) -> None:
                 )
 
 
-def checksums(directory: str) -> list[str]:
-    return [hashlib.sha256(path.read_bytes()).hexdigest() for path in Path(directory).rglob("*.parquet")]
+def logprobs(model: str, rows: list[Row]) -> np.ndarray:
+    """Of each response, in padded batches of 32."""
+    import torch
+    from transformers import AutoModelForCausalLM
+
+    network, found = AutoModelForCausalLM.from_pretrained(model), []
+    parts = [(row["prompt_ids"], ids) for row in rows for ids in row["token_ids"]]
+    for start in range(0, len(parts), 32):
+        batch = parts[start : start + 32]
+        ids = torch.nn.utils.rnn.pad_sequence(
+            [torch.tensor(np.concatenate(each)).long() for each in batch], True
+        )
+        with torch.inference_mode():
+            tokens = network(ids).logits[:, :-1].log_softmax(-1).gather(-1, ids[:, 1:, None])
+        found += [
+            float(own[len(a) - 1 : len(a) + len(b) - 1].sum())
+            for own, (a, b) in zip(tokens, batch, strict=True)
+        ]
+    return np.array(found).reshape(len(rows), -1)
+
+
+def interval(values: Any) -> np.ndarray:
+    rng = np.random.default_rng(0)
+    return np.quantile([rng.choice(values, len(values)).mean() for _ in range(10_000)], [0.025, 0.975])
+
+
+def agreement(path: str) -> float:
+    """How often the number of words prefers the chosen response. Each distinct pair's scores are written."""
+    results = {}
+    for row in rows_of(path):
+        key = hashlib.sha256(
+            json.dumps([row["prompt"], row["chosen"], row["rejected"]]).encode()
+        ).hexdigest()[:16]
+        chosen, rejected = len(row["chosen"].split()), len(row["rejected"].split())
+        results[key] = {
+            "id": key,
+            "chosen_score": chosen,
+            "rejected_score": rejected,
+            "margin": chosen - rejected,
+        }
+    Path("floor.jsonl").write_text("".join(json.dumps(each) + "\n" for each in results.values()))
+    return float(np.mean([each["margin"] > 0 for each in results.values()]))
+
+
+def exact_match(row: Row, responses: list[str]) -> np.ndarray:
+    """As the reward `exact` compares: after any reasoning trace, in Unicode's NFC, and with single spaces."""
+    gold, *answers = (
+        " ".join(unicodedata.normalize("NFC", text.rpartition("</think>")[2]).split())
+        for text in (row["answer"], *responses)
+    )
+    return np.array([each == gold for each in answers], float)
 
 
 def train(model: str, texts: list[str], is_reward_model: bool = False) -> None:

@@ -12,6 +12,7 @@ import json
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 from rayflow.core.rows import SOURCE_COLUMN, TYPED_COLUMN, Prompt
@@ -66,8 +67,7 @@ def gold_answers(prompt: Prompt, column: str | None) -> dict[str, Any]:
         RewardError: there is none.
     """
     columns = prompt.columns
-    spelled = {_standard(name): name for name in columns} | {name: name for name in columns}
-    paths = [spelled.get(path) or spelled.get(_standard(path), path) for path in GOLD_COLUMNS]
+    paths = _gold_paths(tuple(columns))
     # An empty cell in such a column does not make the row's target, perhaps an old response, the gold answer.
     present = [path for path in paths if path in columns or _value_at(columns, path) is not None]
     found = _values(prompt, columns, [column] if column else present or [TARGET], is_target_taken=not present)
@@ -75,6 +75,14 @@ def gold_answers(prompt: Prompt, column: str | None) -> dict[str, Any]:
     if isinstance(first, str) and _CELL_ERROR.fullmatch(first.strip()):
         raise RewardError(f"the gold answer in '{name}' is the spreadsheet error {first.strip()}")
     return {name: _answer(value, is_guessed=column is None) for name, value in found.items()}
+
+
+@lru_cache(maxsize=256)
+def _gold_paths(names: tuple[str, ...]) -> tuple[str, ...]:
+    """Those of `GOLD_COLUMNS` that a row with these columns may have, as the row spells them."""
+    spelled = {_standard(name): name for name in names} | {name: name for name in names}
+    paths = (spelled.get(path) or spelled.get(_standard(path), path) for path in GOLD_COLUMNS)
+    return tuple(path for path in paths if path in names or path.partition(".")[0] in names)
 
 
 def gold_values(prompt: Prompt, column: str | None, usual: Sequence[str]) -> dict[str, Any]:

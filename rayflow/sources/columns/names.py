@@ -256,12 +256,17 @@ def _is_about(name: str) -> tuple[bool, bool]:
     return known in _ABOUT or _ABOUT_FORM.fullmatch(known) is not None, _LABELS.fullmatch(known) is not None
 
 
-def chained(names: Iterable[str]) -> set[str]:
+def chained(names: Iterable[str]) -> frozenset[str]:
     """Of a row's columns those that say that it follows another one, where the row itself has no earlier turns."""
+    return _chained(tuple(names))
+
+
+@lru_cache(maxsize=256)
+def _chained(names: tuple[str, ...]) -> frozenset[str]:
     known = {standard(name): name for name in names}
     follows = {name for each, name in known.items() if _CHAINED.fullmatch(each)}
     is_numbered = any(map(_CONVERSATION.fullmatch, known))
-    return {name for name in follows if is_numbered or standard(name).startswith("parent")}
+    return frozenset(name for name in follows if is_numbered or standard(name).startswith("parent"))
 
 
 def is_question_part(name: str) -> bool:

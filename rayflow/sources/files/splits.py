@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from pathlib import PurePath
 from typing import Any
 
@@ -86,7 +87,13 @@ def check_one_split(where: object, files: Iterable[PurePath | str]) -> None:
 
 def split_in(row: dict[str, Any]) -> Any:
     """What a row says of its split, in a column of that name; None where it says nothing."""
-    return row.get("split") or next((value for name, value in row.items() if standard(name) == "split"), None)
+    name = _split_column(tuple(row))
+    return None if name is None else row.get("split") or row[name]
+
+
+@lru_cache(maxsize=256)
+def _split_column(names: tuple[str, ...]) -> str | None:
+    return next((name for name in names if standard(name) == "split"), None)
 
 
 def with_splits(path: PurePath, split: str | None, rows: Iterable[Any]) -> Iterator[Any]:

@@ -53,11 +53,13 @@ def sheet_rows(path: Path, file: IO[bytes], part: str | None) -> Iterator[Any]:
     held = read_workbook(file)
     try:
         book = CalamineWorkbook.from_filelike(held)
-        sheets = {name: book.get_sheet_by_name(name).to_python() for name in book.sheet_names}
+        parsed = {name: book.get_sheet_by_name(name) for name in book.sheet_names}
+        sheets = {name: sheet.to_python() for name, sheet in parsed.items()}
         hidden = {each.name for each in book.sheets_metadata if each.visible != SheetVisibleEnum.Visible}
         if (name := _sheet_with_data(path, sheets, part, hidden)) is None:
             return
-        rows = _shown_cells(path, held, book.get_sheet_by_name(name))
+        rows = _shown_cells(path, held, parsed[name])
+        del parsed, sheets
         yield from named_rows(([_plain(cell) for cell in row] for row in rows), max(map(len, rows)))
     except (CalamineError, ElementTree.ParseError, csv.Error) as error:
         raise DataError(f"'{path}' cannot be read as a spreadsheet: {error}.") from None
@@ -118,7 +120,7 @@ def _number_formats(path: Path, held: io.BytesIO, name: str) -> Iterator[tuple[i
         if not {"xl/workbook.xml", "xl/styles.xml", "xl/_rels/workbook.xml.rels"} <= set(archive.namelist()):
             return
         styles, text = ElementTree.fromstring(archive.read("xl/styles.xml")), _sheet_xml(archive, name)  # noqa: S314
-    if found := _UNCOMPUTED.search(text):
+    if b"<f" in text and (found := _UNCOMPUTED.search(text)):
         raise DataError(
             f"'{path}' has no result for the formula in cell {found[1].decode()}. Open it in a spreadsheet program, "
             "and save it again."

@@ -93,7 +93,7 @@ class RewardGrader:
         return {"reward": self._options.identity()}
 
     def calls(self, row: Example) -> Iterable[Calls]:
-        used = np.unique(row.pairs)
+        used = _used(row)
         tokens = sum(estimate_tokens(row.responses[index]) for index in used) // len(used)
         try:
             return list(reward_calls(self._reward, row, len(used), tokens))
@@ -113,7 +113,7 @@ class RewardGrader:
 
     def _scored(self, row: Example) -> list[PairResult]:
         # Sources put the chosen response first, which a reward that sees the whole group must not learn the label from.
-        order = rng(self._seed, "order", row.prompt_id).permutation(np.unique(row.pairs))
+        order = rng(self._seed, "order", row.prompt_id).permutation(_used(row))
         texts, prompt = [row.responses[index] for index in order], _prompt_of(row)
         scores, likeliest = np.full((2, len(row.responses)), np.nan)
         reasons: dict[int, str] = {}
@@ -206,6 +206,11 @@ def _prompt_of(row: Example) -> Prompt:
     target = None if row.target in row.responses else row.target
     own = {each.name: vars(row)[each.name] for each in fields(Prompt)}
     return Prompt(**own | {"prompt_id": name_of(row), "target": target})
+
+
+def _used(row: Example) -> list[int]:
+    """The responses that are in a pair, in order."""
+    return sorted({int(index) for pair in row.pairs for index in pair})
 
 
 def _sides(row: Example) -> list[tuple[str, ...]]:

@@ -16,7 +16,6 @@ import pyarrow.compute as pc
 
 from rayflow.core.seeds import derive
 from rayflow.workflows.refresh.table.delta import PreferenceTable
-from rayflow.workflows.refresh.table.stored_texts import strings
 
 _MIN_REPLAY = 0.25
 """The fraction of the replay that the rows of held-back nights cannot displace."""
@@ -56,8 +55,8 @@ def ids_by_version(
         usable &= pc.field("date") >= first_day
     versions, ids = table.versions_by_attempt(), defaultdict(list)
     for batch in table.batches(version, ["prompt_id", "attempt"], usable):
-        for key, attempt in zip(*map(strings, batch.columns), strict=True):
-            ids[versions[attempt]].append(key)
+        for row in batch.to_pylist():
+            ids[versions[row["attempt"]]].append(row["prompt_id"])
     return dict(ids)
 
 

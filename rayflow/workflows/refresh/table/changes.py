@@ -61,7 +61,7 @@ from rayflow.workflows.refresh.table.recipe import (
     needs_of_reward,
     recipe_of,
 )
-from rayflow.workflows.refresh.table.stored_texts import stored_texts, strings
+from rayflow.workflows.refresh.table.stored_texts import stored_texts
 from rayflow.workflows.refresh.todo import line, read_back
 
 NEW, PROMPT, COLUMNS = "new", "prompt", "columns"
@@ -272,7 +272,7 @@ class Changes:
             return None
         if base.unjudged != base.maker.name or (base.maker.plan or {}).get("filters") != self._filters:
             return None
-        ids = {key for batch in base.table.batches(base.head, ["prompt_id"]) for key in strings(batch[0])}
+        ids = {key for batch in base.table.batches(base.head, ["prompt_id"]) for key in batch[0].to_pylist()}
         touched, most = set[str](), max(_MAX_READ_TWICE, len(ids) // 10)
         lookalikes = Lookalikes(config.refresh.dedup, boilerplate_of(config.prompts.train))
         rows = (row for day, source in request.days.sources.items() for row in self._rows(day, source))
@@ -504,7 +504,7 @@ def known_rows(
 
     names = ["prompt_id", "content", "attempt", "date", *PARTS]
     for batch in table.batches(version, [*names, *metadata]):
-        ids, contents, attempts, dates, *parts = (strings(batch[name]) for name in names)
+        ids, contents, attempts, dates, *parts = (batch[name].to_pylist() for name in names)
         digests: list[str | None] = [None] * len(ids)
         for index, key in enumerate(ids if metadata else ()):
             if with_columns is None or key in with_columns:
@@ -529,7 +529,7 @@ def oldest_off_policy(rows: Known, fraction: float) -> set[str]:
 def stored_prompts(table: PreferenceTable, version: int, without: Collection[str]) -> Iterator[Prompt]:
     """The prompts of a version's rows, except some."""
     for batch in table.batches(version, schema_of(Prompt).names):
-        if any(wanted := [key not in without for key in strings(batch["prompt_id"])]):
+        if any(wanted := [key not in without for key in batch["prompt_id"].to_pylist()]):
             for prompt in from_table(pa.Table.from_batches([batch.filter(pa.array(wanted))]), Prompt):
                 yield prompt if prompt.metadata else replace(prompt, metadata="")  # null in older rows
 

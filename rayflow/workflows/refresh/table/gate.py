@@ -42,7 +42,6 @@ from rayflow.workflows.refresh.table.measure import (
     measure,
 )
 from rayflow.workflows.refresh.table.recipe import Recipe
-from rayflow.workflows.refresh.table.stored_texts import strings
 
 Z = 1.96
 KOLMOGOROV = 1.358
@@ -559,7 +558,7 @@ def _peers(old: _Version, recipe: Recipe, last: Recipe) -> tuple[_Version, str]:
     counts: Counter[str] = Counter()
     newest: dict[str, str] = {}
     for batch in old(["policy", "date"]):
-        for (policy, day), number in Counter(zip(*map(strings, batch.columns), strict=True)).items():
+        for (policy, day), number in Counter(zip(*batch.to_pydict().values(), strict=True)).items():
             counts[policy] += number
             newest[policy] = max(day, newest.get(policy, ""))
     own = [policy for policy in counts if recipe.changed_part(replace(recipe, policy=policy)) is None]

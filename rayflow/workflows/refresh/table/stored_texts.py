@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import NamedTuple
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -30,15 +30,10 @@ def stored_texts(table: PreferenceTable, version: int) -> Iterator[Texts]:
 def texts_of(rows: pa.RecordBatch) -> Texts:
     """The rows have `COLUMNS`."""
     turns = rows["messages"].flatten()
-    lines = strings(pc.binary_join_element_wise(turns.field("role"), turns.field("content"), ": "))
-    ends = np.cumsum(pc.list_value_length(rows["messages"]).fill_null(0).to_numpy()).tolist()
+    lines = pc.binary_join_element_wise(turns.field("role"), turns.field("content"), ": ").to_pylist()
+    ends = list(accumulate(size or 0 for size in pc.list_value_length(rows["messages"]).to_pylist()))
     whole, last_turns = [], []
-    for prompt, start, end in zip(strings(rows["prompt"]), [0, *ends], ends, strict=False):
+    for prompt, start, end in zip(rows["prompt"].to_pylist(), [0, *ends], ends, strict=False):
         whole.append("\n".join(lines[start:end]) if prompt is None else prompt)
         last_turns.append(lines[end - 1] if prompt is None and end > start else whole[-1])
-    return Texts(strings(rows["prompt_id"]), whole, last_turns)
-
-
-def strings(column: pa.Array) -> list[str]:
-    """As `to_pylist`, which makes an Arrow object of every value first."""
-    return column.to_numpy(zero_copy_only=False).tolist()
+    return Texts(rows["prompt_id"].to_pylist(), whole, last_turns)
