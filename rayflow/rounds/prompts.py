@@ -17,7 +17,6 @@ from rayflow.plans.run import build_run_plan
 from rayflow.rounds.history import Validation, round_name
 from rayflow.rounds.size import round_size
 from rayflow.sources.files.locate import source_digest
-from rayflow.sources.holdout import position_of
 from rayflow.sources.read import read, split_keys
 
 _MIN_PROMPTS, _MIN_RESPONSES = 128, 160
@@ -109,7 +108,7 @@ def _positions(source: PromptSource) -> Sequence[float]:
     name = source.model_dump_json(), source_digest(source)
     if name not in _known_positions:
         keys, rows = split_keys(source), read(source, Prompt)
-        positions = (position_of(keys.key(row)) for row in rows if isinstance(row, Prompt))
+        positions = (keys.position(row) for row in rows if isinstance(row, Prompt))
         _known_positions[name] = array("d", sorted(positions, reverse=True))
     return _known_positions[name]
 

@@ -9,14 +9,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice, pairwise
 
 from rayflow.core.ids import prompt_id
 from rayflow.core.rows import Failure, Prompt
-from rayflow.models.chat.episode import episodes_of
+from rayflow.models.chat.episode import EPISODES_COLUMN, episodes_of
 from rayflow.sources.base import OTHER_SPLIT
 from rayflow.sources.dedup import IdSet, normalized
+from rayflow.sources.files.shared_rows import notes
 from rayflow.sources.options import SplitRule
 
 UNIT_COLUMN = "__unit__"
@@ -26,6 +27,8 @@ SAMPLE_ROWS = 2000
 """The first prompts of a dataset, which show its common messages. Appended rows then move no prompt."""
 _LABELLED = "\0labelled"
 """The key of all rows that `partly_labelled` keeps for training. Its hash is 0."""
+_MAX_KNOWN = 500_000
+"""Hashes that the checks keep: about 50 MB."""
 _COMMON_FRACTION, _FEWEST, _MOST = 0.05, 4, 20
 """A message is common if this fraction of the conversations continues after it, within these bounds on their number."""
 
@@ -54,6 +57,27 @@ class SplitKeys:
         """Rows with one key stay together."""
         key = self._own_key(row)
         return _LABELLED if self._labelled is not None and _digest(key) in self._labelled else key
+
+    def position(self, row: Prompt) -> float:
+        """The hash of the row's key."""
+        turns, metadata = row.messages, row.metadata or ""
+        if UNIT_COLUMN not in metadata and EPISODES_COLUMN not in metadata:
+            if not turns and row.prompt is not None:
+                return self.position_of_question(row.prompt)
+            if len(turns) == 1 and turns[0]["role"] == "user":
+                return self.position_of_question(turns[0]["content"])
+        return position_of(self.key(row))
+
+    def position_of_question(self, text: str) -> float:
+        """`position` of a row that has only this message. The checks ask for each row once for every split."""
+        known = notes((SplitKeys, self._rule, self._labelled))
+        if (position := known.get(hash(text))) is None:
+            key = text if self._rule == "exact" else normalized(text)
+            is_labelled = self._labelled is not None and _digest(key) in self._labelled
+            position = position_of(_LABELLED if is_labelled else key)
+            if len(known) < _MAX_KNOWN:
+                known[hash(text)] = position
+        return position
 
     def _own_key(self, row: Prompt) -> str:
         unit = unit_of(row)
@@ -88,7 +112,7 @@ class Split:
 
     def side(self, row: Prompt) -> tuple[bool, bool]:
         """Whether a row is on this side, and whether an earlier row has put its prompt on the opposite side."""
-        is_inside = self._has_key(self._keys.key(row))
+        is_inside = self._is_inside(row)
         if unit_of(row) is None:
             return is_inside, False
         # Two customers may ask the same question.
@@ -98,14 +122,37 @@ class Split:
         self._seen[is_inside].add(name)
         return is_inside, False
 
+    def _is_inside(self, row: Prompt) -> bool:
+        return self._has_key(self._keys.key(row))
+
     def check(self, row: Prompt) -> Failure | None:
         """Why a row is not on this side; None keeps it."""
         is_inside, is_copy = self.side(row)
         if not is_inside:
-            return Failure(prompt_id=row.prompt_id, reason=OTHER_SPLIT, detail="outside hash_range")
+            return outside_range(row.prompt_id)
         if is_copy:
             return Failure(prompt_id=row.prompt_id, reason=IN_OTHER_UNIT, detail=row.question[:200])
         return None
+
+
+class HashRange(Split):
+    """The rows whose key hashes into [low, high)."""
+
+    def __init__(self, keys: SplitKeys, hash_range: tuple[float, float]) -> None:
+        super().__init__(keys, partial(in_range, hash_range))
+        self._low, self._high = hash_range
+
+    def has_question(self, text: str) -> bool:
+        """Whether a row that has only this message is on this side."""
+        return self._low <= self._keys.position_of_question(text) < self._high
+
+    def _is_inside(self, row: Prompt) -> bool:
+        return self._low <= self._keys.position(row) < self._high
+
+
+def outside_range(name: str) -> Failure:
+    """What stands for a row of another split."""
+    return Failure(prompt_id=name, reason=OTHER_SPLIT, detail="outside hash_range")
 
 
 def in_range(hash_range: tuple[float, float], key: str) -> bool:

@@ -14,7 +14,8 @@ from typing import Any
 import numpy as np
 
 from rayflow.core.ids import prompt_id
-from rayflow.core.rows import Example, Message, Prompt
+from rayflow.core.rows import Example, Failure, Message, Prompt
+from rayflow.models.chat.episode import EPISODES_COLUMN
 from rayflow.sources import limits
 from rayflow.sources.columns.canonical import Canonical
 from rayflow.sources.columns.names import (
@@ -26,6 +27,7 @@ from rayflow.sources.columns.names import (
     is_empty,
     standard,
 )
+from rayflow.sources.holdout import UNIT_COLUMN, HashRange, outside_range
 from rayflow.sources.metadata import EXPORTED, metadata_of
 from rayflow.sources.options import PromptSource
 from rayflow.sources.prompt_template import filled, template_fields
@@ -90,6 +92,15 @@ class PlainRows:
         self.roles = reading.roles
         return self._record(row, *texts, reading, from_table, self._with_metadata)
 
+    def outside(self, row: dict[str, Any], side: HashRange) -> Failure | None:
+        """What `side` makes of a row of another split, without the cost of its record; None for any other row."""
+        if (texts := self._texts(row)) is None or UNIT_COLUMN in row or EPISODES_COLUMN in row:
+            return None
+        reading = self._readings.get((tuple(row), texts[1] is not None))
+        if reading is None or side.has_question(texts[0]):
+            return None
+        return outside_range(self._named(*texts, reading)[0])
+
     def shape(self, row: dict[str, Any]) -> _Shape | None:
         """Rows of one shape have the same roles. None for a row that needs the general reader."""
         return None if (texts := self._texts(row)) is None else (tuple(row), texts[1] is not None)
@@ -119,9 +130,7 @@ class PlainRows:
         from_table: bool,
         with_metadata: bool,
     ) -> Prompt:
-        text = None if reading.is_chat else question
-        messages: tuple[Message, ...] = () if text else ({"role": "user", "content": question},)
-        name = prompt_id(text, messages, () if target is None or self._prompts_only else (target,))
+        name, text, messages = self._named(question, target, reading)
         fields: dict[str, Any] = {"prompt_id": name, "prompt": text, "messages": messages, "target": target}
         made = Prompt(**fields) if self._prompts_only else Example(**fields, **_NO_RESPONSES)
         if with_metadata:
@@ -129,6 +138,18 @@ class PlainRows:
             metadata = metadata_of(row, made, reading.roles, source=self._task, from_table=from_table)
             object.__setattr__(made, "metadata", metadata)
         return made
+
+    def _named(
+        self, question: str, target: str | None, reading: _Reading
+    ) -> tuple[str, str | None, tuple[Message, ...]]:
+        """A record's id, prompt and messages."""
+        text = None if reading.is_chat else question
+        messages: tuple[Message, ...] = () if text else ({"role": "user", "content": question},)
+        return (
+            prompt_id(text, messages, () if target is None or self._prompts_only else (target,)),
+            text,
+            messages,
+        )
 
     def _texts(self, row: dict[str, Any]) -> tuple[str, str | None] | None:
         """A row's question and target; None if either may hold more than a text."""

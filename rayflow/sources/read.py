@@ -35,7 +35,7 @@ from rayflow.sources.columns.winners import is_good
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
 from rayflow.sources.files.locate import read_rows, source_digest, task_name
-from rayflow.sources.holdout import IN_OTHER_UNIT, Split, SplitKeys, in_range
+from rayflow.sources.holdout import IN_OTHER_UNIT, HashRange, SplitKeys
 from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.metadata import json_value
 from rayflow.sources.options import PromptSource, Role
@@ -58,6 +58,7 @@ DROPPED = frozenset(
     | {UNANSWERED, UNLABELLED, OTHER_CHECKS, UNFIT, IN_OTHER_UNIT, *given.SKIPPED}
 )
 """Reasons of rows that were left out on purpose: counted, but not as failed."""
+_NARROW = 0.2
 _labelled_keys: dict[tuple[str, str], SplitKeys] = {}
 """Of partly labelled sources, by settings and content. They take a pass over the file, which all splits share."""
 Rewrite = Callable[[Prompt], Prompt | Failure]
@@ -187,8 +188,14 @@ def _records(
             dedup = stack.enter_context(deduplicator(source, DedupOptions(near=source.near_duplicates)))
             # Each side of a split must drop the near-duplicates of the other side's prompts too.
             (after if source.hash_range is None else before).append(partial(_near_duplicate, dedup))
+        narrow = None
         if source.hash_range is not None:
-            before.append(Split(split_keys(source), partial(in_range, source.hash_range)).check)
+            side, (low, high) = HashRange(split_keys(source), source.hash_range), source.hash_range
+            before.append(side.check)
+            # A search for a few held-out rows need not make records of all others, unless something looks at them.
+            is_unseen = look is ignore and not (rewrite or source.near_duplicates or source.split_by)
+            narrow = side if is_unseen and high - low < _NARROW else None
+        shared = SharedReader(source, look, record, resolutions)
 
         rows: Iterator[Prompt | Failure]
         if source.mix:
@@ -208,12 +215,13 @@ def _records(
         elif record is GivenPrompt:
             log = LogReader(source, look, resolutions)
             rows = (_filtered(row, before) for _, row in log.rows(has_all_splits))
-        elif SharedReader.fits(source):
-            shared = SharedReader(source, look, record, resolutions)
+        elif shared.fits(source) and (narrow is None or shared.is_begun(has_all_splits)):
             rows = _unique(shared, record, seen, before, rewrite, has_all_splits)
         else:
             labelled = record is LabelledExample
-            reader = RowReader(source, look, record is Prompt, labelled=labelled, resolutions=resolutions)
+            reader = RowReader(
+                source, look, record is Prompt, labelled=labelled, resolutions=resolutions, side=narrow
+            )
             rows = _unique(reader, record, seen, before, rewrite, has_all_splits)
         for row in rows:
             yield _filtered(row, after)

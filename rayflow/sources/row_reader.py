@@ -47,7 +47,7 @@ from rayflow.sources.dedup import (
 from rayflow.sources.files.locate import RawRow, read_rows, split_of_rows
 from rayflow.sources.files.splits import is_held_out, split_in
 from rayflow.sources.files.suffixes import form_of
-from rayflow.sources.holdout import UNIT_COLUMN
+from rayflow.sources.holdout import UNIT_COLUMN, HashRange
 from rayflow.sources.layouts.auto import Auto, layout_of
 from rayflow.sources.layouts.fields import as_chat, has, refuse_tools_and_images
 from rayflow.sources.layouts.next_turn import next_turns, read_with_calls
@@ -85,6 +85,7 @@ class RowReader:
         labelled: make responses of single answers that a label calls good or bad (see `LabelledExample`).
         ids_only: the caller reads only each record's id, so metadata and `checks` may be missing.
         resolutions: see `read`.
+        side: the only split that is wanted. Rows of another split may then come as failures.
 
     Attributes:
         checks: of the last usable row (see `checks_of`).
@@ -99,7 +100,9 @@ class RowReader:
         labelled: bool = False,
         ids_only: bool = False,
         resolutions: Resolutions | None = None,
+        side: HashRange | None = None,
     ) -> None:
+        self._side = side
         self._resolutions = {} if resolutions is None else resolutions
         self._ids_only = ids_only
         self._source, self._look, self._prompts_only, self._of_one = source, look, prompts_only, of_one
@@ -146,8 +149,8 @@ class RowReader:
         if not self._own:
             key = self._resolution_key()
             if key not in self._resolutions:
-                self._named.check(self._raw_rows())
                 first = list(islice(rows, FIRST_ROWS))
+                self._named.check(chain((row.values for row, _ in first), self._raw_rows()))
                 self._resolve([self._named.apply(values) for values in self._readable(first)])
                 self._resolutions[key], rows = self._resolution, chain(first, rows)
             self._use(self._resolutions[key])
@@ -160,6 +163,10 @@ class RowReader:
             try:
                 if (values := self._values(row, task)) is not row.values:
                     row = row._replace(values=values)
+                side = None if self._side is None or split_in(values) else self._side
+                if side and self._plain and (other := self._plain.outside(values, side)):
+                    yield where, other
+                    continue
                 if self._plain and (prompt := self._plain.record(row.values, from_table)):
                     if self._look is not ignore:
                         self._look(self._plain.canonical(row.values))

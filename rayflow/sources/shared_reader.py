@@ -10,7 +10,7 @@ from rayflow.core.rows import Example, Failure, LabelledExample, Prompt
 from rayflow.sources.columns.canonical import Canonical
 from rayflow.sources.columns.resolution import Resolutions
 from rayflow.sources.files.locate import source_digest
-from rayflow.sources.files.shared_rows import is_sharing, shared
+from rayflow.sources.files.shared_rows import is_shared, is_sharing, shared
 from rayflow.sources.options import PromptSource
 from rayflow.sources.row_reader import Look, RowReader, ignore
 
@@ -40,13 +40,19 @@ class SharedReader:
 
     def rows(self, has_all_splits: bool) -> Iterator[tuple[str, Prompt | Failure]]:
         """See `RowReader.rows`."""
-        source = self._source.model_dump_json(exclude=_OF_LATER_FILTERS), source_digest(self._source)
-        key = (*source, self._record, self._look is ignore, has_all_splits)
-        for each in shared(key, partial(self._read, has_all_splits), _length):
+        for each in shared(self._key(has_all_splits), partial(self._read, has_all_splits), _length):
             for row in each.looks:
                 self._look(row)
             self.checks = each.checks
             yield each.where, each.record
+
+    def is_begun(self, has_all_splits: bool) -> bool:
+        """Whether another reader has made records that this one would get."""
+        return is_shared(self._key(has_all_splits))
+
+    def _key(self, has_all_splits: bool) -> tuple[object, ...]:
+        source = self._source.model_dump_json(exclude=_OF_LATER_FILTERS), source_digest(self._source)
+        return (*source, self._record, self._look is ignore, has_all_splits)
 
     def _read(self, has_all_splits: bool) -> Iterator[_Read]:
         looks: list[Canonical] = []

@@ -7,7 +7,6 @@ import math
 
 from rayflow.config import PromptSource
 from rayflow.core.rows import Prompt
-from rayflow.sources.holdout import position_of
 from rayflow.sources.read import read, split_keys
 
 _FEWEST, _MOST, _PER_LABEL = 30, 500, 4
@@ -23,7 +22,7 @@ def evaluation_fraction(source: PromptSource, num_rows: int, num_labels: int) ->
     if num_rows > _MAX_COUNTED:
         return float(f"{_MOST / num_rows:.2g}")
     keys = split_keys(source)
-    fractions = [1 - position_of(keys.key(row)) for row in read(source, Prompt) if isinstance(row, Prompt)]
+    fractions = [1 - keys.position(row) for row in read(source, Prompt) if isinstance(row, Prompt)]
     total = len(fractions)
     wanted = max(1, round(min(max(total / 10, _FEWEST, _PER_LABEL * num_labels), _MOST, total / 5)))
     if source.partly_labelled:  # only rows without an answer are held out, and the rounds need some too

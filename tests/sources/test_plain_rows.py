@@ -5,9 +5,13 @@ import random
 
 import pytest
 
+from rayflow.core.rows import Example, Prompt
 from rayflow.errors import RayflowError
+from rayflow.sources import plain_rows
+from rayflow.sources.holdout import SplitKeys, outside_range, position_of
 from rayflow.sources.options import PromptSource
 from rayflow.sources.plain_rows import PlainRows
+from rayflow.sources.read import read, read_row
 from rayflow.sources.row_reader import RowReader
 from rayflow.sources.survey import survey
 
@@ -130,3 +134,44 @@ def test_a_reader_of_ids_gets_the_same_ids(tmp_path):
     full, bare = ([row for _, row in RowReader(source, prompts_only=True, ids_only=only)] for only in (0, 1))
     assert [row.prompt_id for row in bare] == [row.prompt_id for row in full]
     assert full[-1].metadata and not bare[-1].metadata
+
+
+def mixed_rows():
+    """Ordinary rows with repeated questions, and among them every unusual cell."""
+    rows = [
+        {"question": f"What  comes after {i % 70}, and Why?", "answer": str(i), "note": "x"}
+        for i in range(90)
+    ]
+    rows += [
+        rows[i] | {name: cell} for i, cell in enumerate(CELLS) for name in ("question", "answer", "note")
+    ]
+    return rows + [rows[i] | {"__unit__": "one"} for i in range(20)]
+
+
+@pytest.mark.parametrize("record", [Prompt, Example])
+@pytest.mark.parametrize(
+    "settings",
+    [{}, {"chat": True, "split_rule": "exact"}, {"prompt_template": "Say: {question}", "chat": True}],
+)
+def test_a_search_for_held_out_rows_gives_what_a_full_reading_gives(tmp_path, monkeypatch, record, settings):
+    path = tmp_path / "rows.jsonl"
+    path.write_text("".join(json.dumps(row) + "\n" for row in mixed_rows()))
+    source, skipped = PromptSource(path=str(path), hash_range=(0.85, 1), **settings), []
+    monkeypatch.setattr(plain_rows, "outside_range", lambda name: skipped.append(name) or outside_range(name))
+    found = list(read(source, record))
+    assert len(skipped) > 60 and any(isinstance(row, Prompt) for row in found)
+    monkeypatch.setattr(PlainRows, "fits", staticmethod(lambda source: False))
+    monkeypatch.setattr(SplitKeys, "position", lambda keys, row: position_of(keys.key(row)))
+    assert repr(found) == repr(list(read(source, record)))
+
+
+def test_a_single_row_does_not_depend_on_the_rows_before_it(monkeypatch):
+    def outcome(row):
+        try:
+            return read_row(row)
+        except RayflowError as error:
+            return str(error)
+
+    found = list(map(outcome, mixed_rows()))
+    monkeypatch.setattr(PlainRows, "record", lambda *_: None)
+    assert found == list(map(outcome, mixed_rows()))

@@ -19,6 +19,7 @@ class _Tables:
     def __init__(self) -> None:
         self.by_key: dict[Hashable, _Table[Any]] = {}
         self.room = MAX_BYTES
+        self.notes: dict[Hashable, dict[Any, Any]] = {}
 
 
 class _Table(Generic[Row]):
@@ -46,6 +47,16 @@ def sharing_rows() -> Iterator[None]:
 def is_sharing() -> bool:
     """Whether the caller is within `sharing_rows`."""
     return _tables.get() is not None
+
+
+def is_shared(key: Hashable) -> bool:
+    """Whether `shared` has begun to read the rows of this key."""
+    return (tables := _tables.get()) is not None and key in tables.by_key
+
+
+def notes(key: Hashable) -> dict[Any, Any]:
+    """A cache that lasts as long as the shared rows. Outside `sharing_rows`, each call gives an empty one."""
+    return {} if (tables := _tables.get()) is None else tables.notes.setdefault(key, {})
 
 
 def shared(
