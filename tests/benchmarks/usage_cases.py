@@ -282,7 +282,7 @@ def _try_reward(project: Project) -> Sides:
 @case("check-judge", 300)
 def _check_judge(project: Project) -> Sides:
     path = project.pairs()
-    ours = partial(command, "check-judge", path, f"--reward={json.dumps(REWARD)}")
+    ours = partial(command, "check-judge", path, f"--reward={json.dumps(REWARD)}", f"--limit={project.size}")
     return ours, partial(plain.agreement, path)
 
 
