@@ -139,7 +139,7 @@ LayoutOptions = Annotated[SerializeAsAny[KindOptions], _parse("layout"), Family(
 
 def build(family: str, options: KindOptions) -> Any:
     """An instance of the class that `options.kind` names, constructed with its options."""
-    chosen = resolve(family, options.kind)
+    chosen: Any = resolve(family, options.kind)
     if not takes_options(chosen):
         raise ConfigError(
             f"{family} kind '{options.kind}' needs an __init__(self, options), which takes its Config."

@@ -59,6 +59,7 @@ DROPPED = frozenset(
 )
 """Reasons of rows that were left out on purpose: counted, but not as failed."""
 _NARROW = 0.2
+"""A `hash_range` below this width is that of held-out rows."""
 _labelled_keys: dict[tuple[str, str], SplitKeys] = {}
 """Of partly labelled sources, by settings and content. They take a pass over the file, which all splits share."""
 Rewrite = Callable[[Prompt], Prompt | Failure]

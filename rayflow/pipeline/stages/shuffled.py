@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from rayflow.storage.artifact import Artifact, Shards
 from rayflow.storage.files import writing
 
-MIN_SHARDS = 5
+_MIN_SHARDS = 5
 """A smaller dataset is searched in a few hundredths of a second, and gets no shuffled copy."""
 _BYTES_IN_MEMORY = 256 << 20
 _NUM_SHARDS = "num_shuffled_shards"
@@ -27,7 +27,7 @@ def store_shuffled(rows: Artifact, num_bytes: int) -> dict[str, Any]:
     `num_bytes` is the size of all rows in memory. A dataset that does not fit is sorted in several passes.
     """
     indices = range(rows.num_shards)
-    if len(indices) < MIN_SHARDS:
+    if len(indices) < _MIN_SHARDS:
         return {}
     ids = pa.concat_tables(rows.shards.read(index, ["prompt_id"]) for index in indices)["prompt_id"].sort()
     starts = np.linspace(0, len(ids), min(len(indices), len(ids)) + 1).astype(int)
@@ -37,9 +37,8 @@ def store_shuffled(rows: Artifact, num_bytes: int) -> dict[str, Any]:
     for first in range(0, len(starts) - 1, step):
         borders = starts[first : first + step + 1]
         wanted = (pc.field("prompt_id") >= ids[borders[0]]) & (pc.field("prompt_id") <= ids[borders[-1] - 1])
-        table = pa.concat_tables(rows.shards.read(each).filter(wanted) for each in indices).sort_by(
-            "prompt_id"
-        )
+        parts = (rows.shards.read(each).filter(wanted) for each in indices)
+        table = pa.concat_tables(parts).sort_by("prompt_id")
         for index, (start, stop) in enumerate(pairwise(borders - borders[0]), first):
             shuffled.write(index, table[start:stop])
     return {_NUM_SHARDS: len(starts) - 1}
