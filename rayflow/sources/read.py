@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from itertools import chain, islice
 from typing import Any
 
@@ -35,10 +35,11 @@ from rayflow.sources.columns.winners import is_good
 from rayflow.sources.decontaminate import IN_BENCHMARK, Benchmarks, Question
 from rayflow.sources.dedup import NEAR, REPEATED, SAME, Deduplicator, DedupOptions, IdSet
 from rayflow.sources.files.locate import read_rows, source_digest, task_name
-from rayflow.sources.holdout import IN_OTHER_UNIT, Split, SplitKeys, in_range
+from rayflow.sources.holdout import IN_OTHER_UNIT, HashRange, SplitKeys
 from rayflow.sources.logs.reader import LogReader
 from rayflow.sources.metadata import json_value
 from rayflow.sources.options import PromptSource, Role
+from rayflow.sources.plain_rows import PlainRows
 from rayflow.sources.prompt_template import fixed_texts
 from rayflow.sources.published import original_questions
 from rayflow.sources.row_reader import FIRST_ROWS, Look, RowReader, ignore
@@ -57,6 +58,8 @@ DROPPED = frozenset(
     | {UNANSWERED, UNLABELLED, OTHER_CHECKS, UNFIT, IN_OTHER_UNIT, *given.SKIPPED}
 )
 """Reasons of rows that were left out on purpose: counted, but not as failed."""
+_NARROW = 0.2
+"""A `hash_range` below this width is that of held-out rows."""
 _labelled_keys: dict[tuple[str, str], SplitKeys] = {}
 """Of partly labelled sources, by settings and content. They take a pass over the file, which all splits share."""
 Rewrite = Callable[[Prompt], Prompt | Failure]
@@ -150,9 +153,16 @@ def read_row(row: Mapping[str, Any]) -> Prompt:
         raise DataError(f"A row must be a mapping of column names to values, got {type(row).__name__}.")
     limits.check_row(dict(row))
     try:
-        return RowReader(PromptSource(path="row"), prompts_only=True).single(json_value(row))
+        values, (source, plain) = json_value(row), _of_single_rows()
+        return plain.record(values, False) or RowReader(source, prompts_only=True).single(values, plain)
     except RowError as error:
         raise RowError(error.reason, f"The row cannot be read ({error.reason}): {error}") from None
+
+
+@cache
+def _of_single_rows() -> tuple[PromptSource, PlainRows]:
+    source = PromptSource(path="row")
+    return source, PlainRows(source, prompts_only=True)
 
 
 def _records(
@@ -179,8 +189,14 @@ def _records(
             dedup = stack.enter_context(deduplicator(source, DedupOptions(near=source.near_duplicates)))
             # Each side of a split must drop the near-duplicates of the other side's prompts too.
             (after if source.hash_range is None else before).append(partial(_near_duplicate, dedup))
+        narrow = None
         if source.hash_range is not None:
-            before.append(Split(split_keys(source), partial(in_range, source.hash_range)).check)
+            side, (low, high) = HashRange(split_keys(source), source.hash_range), source.hash_range
+            before.append(side.check)
+            # A search for a few held-out rows need not make records of all others, unless something looks at them.
+            is_unseen = look is ignore and not (rewrite or source.near_duplicates or source.split_by)
+            narrow = side if is_unseen and high - low < _NARROW else None
+        shared = SharedReader(source, look, record, resolutions)
 
         rows: Iterator[Prompt | Failure]
         if source.mix:
@@ -200,12 +216,13 @@ def _records(
         elif record is GivenPrompt:
             log = LogReader(source, look, resolutions)
             rows = (_filtered(row, before) for _, row in log.rows(has_all_splits))
-        elif SharedReader.fits(source):
-            shared = SharedReader(source, look, record, resolutions)
+        elif shared.fits(source) and (narrow is None or shared.is_begun(has_all_splits)):
             rows = _unique(shared, record, seen, before, rewrite, has_all_splits)
         else:
             labelled = record is LabelledExample
-            reader = RowReader(source, look, record is Prompt, labelled=labelled, resolutions=resolutions)
+            reader = RowReader(
+                source, look, record is Prompt, labelled=labelled, resolutions=resolutions, side=narrow
+            )
             rows = _unique(reader, record, seen, before, rewrite, has_all_splits)
         for row in rows:
             yield _filtered(row, after)
@@ -233,8 +250,13 @@ def split_keys(source: PromptSource) -> SplitKeys:
 
 def deduplicator(source: PromptSource, options: DedupOptions) -> Deduplicator:
     """A deduplicator that ignores the words which the source's templates put into every prompt."""
+    return Deduplicator(options, boilerplate_of(source))
+
+
+def boilerplate_of(source: PromptSource) -> list[str]:
+    """The texts that the source's templates put into every prompt."""
     templates = [part.prompt_template for part in datasets_of(source) if part.prompt_template]
-    return Deduplicator(options, [text for template in templates for text in fixed_texts(template)])
+    return [text for template in templates for text in fixed_texts(template)]
 
 
 def datasets_of(source: PromptSource) -> list[PromptSource]:

@@ -47,7 +47,7 @@ from rayflow.sources.dedup import (
 from rayflow.sources.files.locate import RawRow, read_rows, split_of_rows
 from rayflow.sources.files.splits import is_held_out, split_in
 from rayflow.sources.files.suffixes import form_of
-from rayflow.sources.holdout import UNIT_COLUMN
+from rayflow.sources.holdout import UNIT_COLUMN, HashRange
 from rayflow.sources.layouts.auto import Auto, layout_of
 from rayflow.sources.layouts.fields import as_chat, has, refuse_tools_and_images
 from rayflow.sources.layouts.next_turn import next_turns, read_with_calls
@@ -85,6 +85,7 @@ class RowReader:
         labelled: make responses of single answers that a label calls good or bad (see `LabelledExample`).
         ids_only: the caller reads only each record's id, so metadata and `checks` may be missing.
         resolutions: see `read`.
+        side: the only split that is wanted. Rows of another split may then come as failures.
 
     Attributes:
         checks: of the last usable row (see `checks_of`).
@@ -99,7 +100,9 @@ class RowReader:
         labelled: bool = False,
         ids_only: bool = False,
         resolutions: Resolutions | None = None,
+        side: HashRange | None = None,
     ) -> None:
+        self._side = side
         self._resolutions = {} if resolutions is None else resolutions
         self._ids_only = ids_only
         self._source, self._look, self._prompts_only, self._of_one = source, look, prompts_only, of_one
@@ -146,20 +149,24 @@ class RowReader:
         if not self._own:
             key = self._resolution_key()
             if key not in self._resolutions:
-                self._named.check(self._raw_rows())
                 first = list(islice(rows, FIRST_ROWS))
+                self._named.check(chain((row.values for row, _ in first), self._raw_rows()))
                 self._resolve([self._named.apply(values) for values in self._readable(first)])
                 self._resolutions[key], rows = self._resolution, chain(first, rows)
             self._use(self._resolutions[key])
-        path, from_table = None, False
+        path, file, from_table = None, "", False
         for count, (row, task) in enumerate(rows, start=1):
             if row.path is not path:
-                path, from_table = row.path, form_of(row.path.name) in _TABLES
+                path, file, from_table = row.path, str(row.path), form_of(row.path.name) in _TABLES
                 self._is_columnar = form_of(row.path.name) in _COLUMNAR
-            where, self._last = f"{row.path}, row {row.number}", row.values
+            where, self._last = f"{file}, row {row.number}", row.values
             try:
                 if (values := self._values(row, task)) is not row.values:
                     row = row._replace(values=values)
+                side = None if self._side is None or split_in(values) else self._side
+                if side and self._plain and (other := self._plain.outside(values, side)):
+                    yield where, other
+                    continue
                 if self._plain and (prompt := self._plain.record(row.values, from_table)):
                     if self._look is not ignore:
                         self._look(self._plain.canonical(row.values))
@@ -269,12 +276,16 @@ class RowReader:
         if not text or (text == "[]" and self._source.target_list == "first"):
             raise RowError(UNLABELLED, f"'{path}' is empty")
 
-    def single(self, values: dict[str, Any]) -> Prompt:
-        """The record of a row that is the whole source."""
+    def single(self, values: dict[str, Any], plain: PlainRows) -> Prompt:
+        """The record of a row that is the whole source. `plain` learns from it."""
         row = self._named.apply(values)
         self._resolve([row])
         self._use(self._resolution)
-        return list(self._cuts(row))[-1] if self._is_cut(row) else self._with_metadata(row)
+        if self._is_cut(row):
+            return list(self._cuts(row))[-1]
+        made = self._with_metadata(row)
+        plain.learn(values, False, made, self._roles or {})
+        return made
 
     def _is_cut(self, row: NamedRow) -> bool:
         """Whether a row is read by `next_turns`. Preferences whose answers are read have a layout of their own."""
