@@ -154,14 +154,14 @@ def interval(values: Any) -> np.ndarray:
 
 
 def agreement(path: str) -> float:
-    """How often the number of words prefers the chosen response. Each distinct pair's scores are written."""
+    """How often the number of words prefers the chosen response. Each distinct pair is written with its scores."""
     results = {}
     for row in rows_of(path):
         key = hashlib.sha256(
             json.dumps([row["prompt"], row["chosen"], row["rejected"]]).encode()
         ).hexdigest()[:16]
         chosen, rejected = len(row["chosen"].split()), len(row["rejected"].split())
-        results[key] = {
+        results[key] = row | {
             "id": key,
             "chosen_score": chosen,
             "rejected_score": rejected,

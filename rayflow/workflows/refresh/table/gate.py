@@ -482,13 +482,14 @@ def examine(
         peers, policy = (old, last.policy) if is_like_old else _peers(old, tried.recipe, last)
         reference = (peers, before if peers is old else measure(peers(NUMBERS)))
         scopes = {"whole": (rows, whole), "fresh": (new, fresh), **days}
+        known = {"whole": drawn["rewards"]} if peers is old else {}
         evidence = replace(
             evidence,
             fresh=_part(fresh, whole),
             before=reference[1],
             version=baseline.version,
             distances={
-                scope: compare("rewards", found, reference)["whole"].distance
+                scope: (known.get(scope) or compare("rewards", found, reference))["whole"].distance
                 for scope, found in scopes.items()
                 if found[1].rows
             },
