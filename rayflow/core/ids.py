@@ -6,7 +6,6 @@ import hashlib
 import json
 import math
 from collections.abc import Iterable, Sequence
-from json.encoder import encode_basestring
 from typing import Any
 
 from rayflow.core.rows import Message
@@ -27,13 +26,10 @@ def prompt_id(
     Returns:
         16 hexadecimal digits of SHA-256 over the content's canonical JSON.
     """
-    if prompt is not None:
-        text = _json(prompt)
-    else:
-        text = "[" + ",".join([f"[{_json(m['role'])},{_json(m['content'])}]" for m in messages]) + "]"
+    content: Any = prompt if prompt is not None else [[m["role"], m["content"]] for m in messages]
     if responses:
-        text = f'{{"prompt":{text},"responses":[{",".join(map(_json, responses))}]}}'
-    return _hashed(text)
+        content = {"prompt": content, "responses": list(responses)}
+    return _hashed(content)
 
 
 def labelled_id(example_id: str, pairs: Iterable[Sequence[int]], scores: Iterable[float]) -> str:
@@ -46,17 +42,11 @@ def labelled_id(example_id: str, pairs: Iterable[Sequence[int]], scores: Iterabl
     """
     numbers = [float(score) + 0.0 if math.isfinite(score) else None for score in scores]  # -0.0 becomes 0.0
     labels = sorted([int(chosen), int(rejected)] for chosen, rejected in pairs)
-    if not labels and not numbers:
-        return _hashed(f'{{"example":{_json(example_id)},"pairs":[],"scores":[]}}')
-    return _hashed(_json({"example": example_id, "pairs": labels, "scores": numbers}))
+    return _hashed({"example": example_id, "pairs": labels, "scores": numbers})
 
 
-def _json(value: Any) -> str:
-    """`_encode` builds an encoder for each list or object, which takes longer than hashing a prompt."""
-    return encode_basestring(value) if type(value) is str else _encode(value)
-
-
-def _hashed(canonical: str) -> str:
+def _hashed(content: Any) -> str:
+    canonical = _encode(content)
     return hashlib.sha256(canonical.encode()).hexdigest()[:16]
 
 

@@ -24,7 +24,6 @@ import math
 from collections.abc import Collection, Mapping
 from decimal import Decimal
 from functools import lru_cache
-from json.encoder import encode_basestring
 from typing import Any
 
 import numpy as np
@@ -160,15 +159,7 @@ def json_text(value: Any) -> str:
     return text
 
 
-_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
-
-
-def _encode(value: Any) -> str:
-    """Most rows are a few strings, for which the encoder's setup would be most of the time."""
-    if type(value) is dict and set(map(type, (*value, *value.values()))) == {str}:
-        pairs = [f"{encode_basestring(key)}:{encode_basestring(each)}" for key, each in value.items()]
-        return "{" + ",".join(pairs) + "}"
-    return _ENCODER.encode(value)
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
 
 
 def json_value(value: Any) -> Any:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
-
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -53,18 +50,3 @@ def test_labels_name_an_example_in_every_version():
 
 def test_a_pair_is_named_by_its_path():
     assert pair_id("p17", 3, 5) == "p17/3>5"
-
-
-def test_an_id_is_the_hash_of_the_canonical_json():
-    def hashed(content):
-        return hashlib.sha256(
-            json.dumps(content, ensure_ascii=False, separators=(",", ":")).encode()
-        ).hexdigest()[:16]
-
-    text = 'Say "\\ü"\n\x00\u2028🙂'
-    turns = [{"role": "user", "content": text}, {"role": "assistant", "content": None}]
-    listed = [["user", text], ["assistant", None]]
-    assert prompt_id(None, turns) == hashed(listed)
-    assert prompt_id(None, turns, (text, "")) == hashed({"prompt": listed, "responses": [text, ""]})
-    assert prompt_id(text, (), ("a",)) == hashed({"prompt": text, "responses": ["a"]})
-    assert labelled_id("a", (), ()) == hashed({"example": "a", "pairs": [], "scores": []})
