@@ -34,9 +34,7 @@ def title_of(options: KindOptions) -> str:
         is_default = field is not None and value == field.default
         number = isinstance(value, int | float) and not isinstance(value, bool)
         told = isinstance(value, int | float | str) and not (is_default and (value == 0 or not number))
-        if name != "kind" and (options.kind, name) != ("rule", "function") and told:
+        if name != "kind" and told:
             settings.append(f"{name} {value}")
-    kind = (
-        f"function {dict(options)['function']}" if options.kind == "rule" else options.kind.rpartition(":")[2]
-    )
+    kind = options.kind.rpartition(":")[2]
     return f"{kind} ({', '.join(settings)})" if settings else kind

@@ -8,6 +8,7 @@ their order, and `page.py` explains how to add a line.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
@@ -495,8 +496,11 @@ def _sample_text(heading: str, chosen: Sample) -> str:
 
 
 def _judge(reward: str) -> str:
-    """The reward within a sentence: a function is called by its name."""
-    return f"the reward {reward.removeprefix('function ')}"
+    """The reward within a sentence: a rule is called by its function."""
+    rule = re.fullmatch(r"rule \(function ([^,\s]+)(?:, (.*))?\)", reward)
+    if rule is None:
+        return f"the reward {reward}"
+    return f"the reward {rule[1]}" + (f" ({rule[2]})" if rule[2] else "")
 
 
 def cards(data: ReportData) -> list[Card]:

@@ -13,7 +13,7 @@ import numpy as np
 from pydantic import Field, field_validator, model_validator
 
 from rayflow.core.options import KindOptions, MemberOptions, Options, build
-from rayflow.core.registry import is_plug_in, shown_kind
+from rayflow.core.registry import is_plug_in
 from rayflow.core.rows import Prompt
 from rayflow.core.stats import logit, sigmoid
 from rayflow.errors import ConfigError, RayflowError, RewardError
@@ -60,7 +60,7 @@ class Member(Options):
     @property
     def title(self) -> str:
         """The name that is shown."""
-        return self.name or shown_kind(self.reward.kind)
+        return self.name or self.reward.kind
 
 
 class EnsembleReward:

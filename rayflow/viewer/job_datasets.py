@@ -13,7 +13,6 @@ import pyarrow as pa
 
 from rayflow.core import formatting as words
 from rayflow.core.outcomes import RIGHT_REWARD
-from rayflow.core.registry import shown_kind
 from rayflow.core.rows import num_sampled
 from rayflow.errors import ArtifactError
 from rayflow.pipeline.stages.role import ComparedModel, Purpose, Role
@@ -269,7 +268,7 @@ class StageDataset(Dataset):
     def component_names(self, side: str) -> list[str]:
         rewards = (stage.identity.get("reward", {}) for stage in self._stages.get(scores_of(side), ()))
         members = next((reward["members"] for reward in rewards if reward.get("kind") == "ensemble"), ())
-        return [each.get("name") or shown_kind(each.get("reward", {}).get("kind", "")) for each in members]
+        return [each.get("name") or each.get("reward", {}).get("kind", "") for each in members]
 
     def headline(self) -> list[tuple[str, str]]:
         found = []

@@ -66,10 +66,10 @@ def test_a_partly_finished_run_says_how_to_go_on():
 
 
 def test_a_reward_that_is_a_function_is_called_by_it():
-    data = replace(example.finished(), reward="function my.module:score")
+    data = replace(example.finished(), reward="rule (function my.module:score)")
     assert "judged by the reward my.module:score." in render(data)
     assert "judged by the reward sentiment classifier." in render(example.finished())
-    data = replace(data, reward="function my.module:score (missing_eos_penalty 1.0)")
+    data = replace(data, reward="rule (function my.module:score, missing_eos_penalty 1.0)")
     assert "judged by the reward my.module:score (missing_eos_penalty 1.0)." in render(data)
 
 

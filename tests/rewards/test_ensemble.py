@@ -119,8 +119,8 @@ def test_a_failure_names_its_member() -> None:
 
 def test_members_are_named_and_no_two_alike() -> None:
     options = EnsembleReward.Config(members=[{"reward": LENGTH}, {"reward": RANKER, "name": "judge"}])
-    assert build("reward", options).components == ("function", "judge")
-    with pytest.raises(ValidationError, match="two members are named 'function'"):
+    assert build("reward", options).components == ("rule", "judge")
+    with pytest.raises(ValidationError, match="two members are named 'rule'"):
         EnsembleReward.Config(members=[{"reward": LENGTH}, {"reward": VOWELS}])
     with pytest.raises(ValidationError):
         EnsembleReward.Config(members=[])
