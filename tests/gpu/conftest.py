@@ -54,10 +54,8 @@ def reward(device: str, tmp_path_factory: pytest.TempPathFactory) -> str:
 def settings(policy: str, reward: str, tmp_path: Path) -> dict[str, Any]:
     """A run whose stages share one GPU, with the pools that `rayflow cluster render --gpus 1` gives them."""
     count = 8 if REHEARSED else 64
-    for name, rows in {"train": count, "held-out": count // 8}.items():
-        lines = (
-            json.dumps({"messages": [{"role": "user", "content": f"Tell me of {i}."}]}) for i in range(rows)
-        )
+    for name, rows in {"train": range(count), "held-out": range(count, count + count // 8)}.items():
+        lines = (json.dumps({"messages": [{"role": "user", "content": f"Tell me of {i}."}]}) for i in rows)
         (tmp_path / f"{name}.jsonl").write_text("\n".join(lines) + "\n")
     rendered = compute_settings(ClusterOptions(gpus=1, cpus_per_gpu=max(2, os.cpu_count() or 2)))
     compute = {name: value for name, value in rendered["compute"].items() if name not in ("address", "nodes")}

@@ -111,3 +111,23 @@ def test_transformers_samples_where_there_is_no_vllm(
     settings["sample"] |= {"engine": {"kind": "transformers"}, "num_candidates": 8, "max_tokens": 16}
     finish(command, tmp_path, "--until", "sample")
     sampled(settings)
+
+
+@pytest.mark.parametrize("adapter", [None, {"kind": "lora"}], ids=["full", "lora"])
+def test_the_local_runner_trains_without_ray_or_vllm(
+    settings: dict[str, Any], command: Command, tmp_path: Path, policy: str, adapter: Any
+) -> None:
+    from tests.gpu.test_one_process import BRANCHES, plain_logprobs
+
+    settings["sample"] |= {"engine": {"kind": "transformers"}, "num_candidates": 16, "max_tokens": 16}
+    settings["train"]["adapter"] = adapter
+    settings["compute"] = {"runner": "local"}
+    print(finish(command, tmp_path))
+    sampled(settings)
+    folder = tmp_path / "runs" / "gpu"
+    summary = json.loads((folder / "summary.json").read_text())
+    assert summary["missing"] == [] and summary["evaluation"]["num_prompts"] == (1 if REHEARSED else 8)
+    (metrics,) = folder.glob("*-train/metrics.jsonl")
+    assert REHEARSED or all(step[PEAK_GPU] > 0 for step in read_metrics(metrics))
+    start, trained = (plain_logprobs(each, BRANCHES[:1]) for each in (policy, metrics.with_name("model")))
+    assert 0 < abs(trained - start).max() < 5
