@@ -90,7 +90,7 @@ def diagnose(
         float | None,
         typer.Option(
             metavar="NATS",
-            help="The maximum KL divergence of the target policy from the SFT policy. Default: half of log(n/k).",
+            help="The maximum KL divergence of the target policy from the starting model. Default: half of log(n/k).",
         ),
     ] = None,
     output: Annotated[

@@ -171,7 +171,7 @@ def lead(found: Diagnosis) -> str:
     )
     return (
         f"With beta {point.beta:g} the target policy stays within {words.number(found.kl_budget)} nats of the "
-        f"SFT policy (KL {words.number(point.kl.mean)}), and the mean reward goes from {before} to {after} "
+        f"starting model (KL {words.number(point.kl.mean)}), and the mean reward goes from {before} to {after} "
         f"(gain {mean}, {_interval(found)} {low} to {high}). Rejection sampling is then expected "
         f"to accept {words.percent(point.acceptance.mean)} of the candidates in its first pass, and "
         f"{words.number(point.outcome.distinct.mean)} of {found.num_accepted} accepted responses are distinct."
@@ -223,7 +223,7 @@ def cards(found: Diagnosis) -> list[Card]:
             "Mean reward",
             words.fixed(point.reward.mean, digits(found)),
             before=words.fixed(found.sft.reward.mean, digits(found)),
-            detail="SFT policy → target policy",
+            detail="starting model → target policy",
         ),
         Card(
             "Expected acceptance",
@@ -258,7 +258,7 @@ def notes(found: Diagnosis) -> list[str]:
         *remarks,
         "Nothing was trained: these figures describe the target policy pi_beta, which training only "
         "approximates. They use the same reward that defines pi_beta, so they are optimistic.",
-        "KL and reward are relative to the SFT policy as it was sampled, including temperature, top-k and top-p. "
+        "KL and reward are relative to the starting model as it was sampled, including temperature, top-k and top-p. "
         f"Both are estimated from {n} candidates per prompt and biased low when the effective sample size is "
         "small. The KL of best of N and top k is an analytic upper bound that holds for any reward.",
         *_length_notes(found),
@@ -305,10 +305,10 @@ def frontier(found: Diagnosis) -> Figure:
         guides.append(Guide("x", found.kl_budget, f"budget {words.number(found.kl_budget)}"))
     bound = "KL is an upper bound"
     chart = Chart(
-        f"Mean reward against KL from the SFT policy: {words.number(found.sft.reward.mean)} at no selection, "
+        f"Mean reward against KL from the starting model: {words.number(found.sft.reward.mean)} at no selection, "
         f"{words.number(found.choice.reward.mean)} with {words.number(found.choice.kl.mean)} nats at the recommended "
         f"beta {found.recommended:g}",
-        Axis("KL from the SFT policy (nats)", 0),
+        Axis("KL from the starting model (nats)", 0),
         Axis("mean reward"),
         [
             Series(betas[:num_trusted], line="solid"),
@@ -330,9 +330,9 @@ def frontier(found: Diagnosis) -> Figure:
     )
     return Figure(
         "Mean reward against KL",
-        "Up is more reward, right is further from the SFT policy. The curve runs from no selection (left) to "
+        "Up is more reward, right is further from the starting model. The curve runs from no selection (left) to "
         "taking the best candidates (beta 0). It is dotted where the effective sample size is too small: there "
-        "the true KL is larger. The band is the interval of the gain over the SFT policy. Points have tooltips.",
+        "the true KL is larger. The band is the interval of the gain over the starting model. Points have tooltips.",
         [chart],
     )
 
@@ -340,7 +340,7 @@ def frontier(found: Diagnosis) -> Figure:
 def _beta_point(found: Diagnosis, point: BetaPoint) -> Point:
     name, label = f"beta {point.beta:g}", f"{point.beta:g}"
     if point is found.sft:
-        name, label = "SFT policy", ""
+        name, label = "starting model", ""
     elif point.beta == found.recommended:
         name, label = f"{name}, recommended", name
     tooltip = (
