@@ -1,4 +1,4 @@
-"""The estimate that keeps an engine loaded, against the demo's measured peaks (see evidence.md)."""
+"""The estimate that keeps an engine loaded, against the measured peaks of the demo."""
 
 import pytest
 
