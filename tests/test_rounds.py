@@ -398,7 +398,7 @@ def test_a_repaired_round_is_trained_again_from_a_model_that_is_still_there(job)
 def test_a_directory_keeps_its_kind_of_job_and_the_advice_works(job):
     settings = job(0.2, 0.6)
     for name, num, other, said in (("plain", 1, 2, "without rounds"), ("fixed", 2, "auto", "fixed number")):
-        model = rayflow.run(settings, {"name": name, "rounds.num": num}, quiet=True).model
+        model = stage_model(rayflow.run(settings, {"name": name, "rounds.num": num}, quiet=True))
         with pytest.raises(ArtifactError, match=f"{said}.*--set name=NEW.*--set model={model}$"):
             rayflow.run(settings, {"name": name, "rounds.num": other}, quiet=True)
     assert rayflow.run(settings, {"name": "NEW", "model": str(model)}, quiet=True).summary["stop"]
