@@ -19,6 +19,7 @@ from rayflow.training.margins import with_largest_margins
 from tests.losses.helpers import inputs, make, value_and_gradient
 from tests.losses.test_sft_dpo import configured
 from tests.readme import block
+from tests.trained import stage_model
 
 RECIPE = (8, 1.0, 0, "all", "best_worst", "margin_dpo_nll", "adaptive", 1, "auto")
 
@@ -134,7 +135,7 @@ def test_the_rewards_scale_does_not_change_the_model(tiny_model, tmp_path):
             "evaluate": {"drift": None},
             "compute": {"runner": "local"},
         }
-        model = rayflow.run(settings, quiet=True).model
+        model = stage_model(rayflow.run(settings, quiet=True))
         assert 4 <= json.loads((model.parent / "manifest.json").read_text())["extra"]["num_trained"] < 8
         return load_file(model / "model.safetensors")["model.norm.weight"]
 

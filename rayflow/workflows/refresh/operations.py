@@ -368,7 +368,7 @@ def _previous(folder: RefreshFolder) -> int:
     discarded = folder.discarded()
     earlier = [version for version in folder.lineage()[:-1] if version not in discarded]
     if not earlier:
-        raise ConfigError(f"{folder.root} has no earlier released version to roll back to.")
+        raise ConfigError(f"{folder.root} has no previous released version to roll back to.")
     return earlier[-1]
 
 

@@ -186,7 +186,7 @@ def test_a_rollback_is_a_new_version_and_the_undone_days_are_computed_again(dail
     rollback_table(root)
     assert daily.rows() == first and daily.root.latest == daily.table.head
     assert set(daily.root.table.rglob("*.parquet")) == files
-    with pytest.raises(ConfigError, match="no earlier released version"):
+    with pytest.raises(ConfigError, match="no previous released version"):
         rollback_table(root)
     rollback_table(root, second)
     assert daily.rows() == rows and daily.root.state_of(third) == "rolled_back"
