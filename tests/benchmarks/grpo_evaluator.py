@@ -20,10 +20,12 @@ from rayflow.engines.transformers import TransformersEngine
 from rayflow.engines.vllm import VllmEngine
 from rayflow.models.chat.template import prompt_token_ids
 from rayflow.rewards.base import scored
+from rayflow.runtime.hardware import computed_in
 from rayflow.sources.read import read_row
 
 PROMPTS = Path(__file__).parents[2] / "jobs/prompts"
-DEVICE, DTYPE = ("cuda", "bfloat16") if torch.cuda.is_available() else ("cpu", "float32")
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
+DTYPE = str(computed_in(torch.bfloat16, DEVICE)).removeprefix("torch.")
 SEQUENCES = 1024 if DEVICE == "cuda" else 256
 """That are sampled at once."""
 
