@@ -217,7 +217,15 @@ def check_model_folder(model: str) -> None:
     """
     expand_variables(model)
     if is_hub_id(model):
-        fetch_config(model)
+        if (
+            fetch_config(model) is None
+            and "/" in model
+            and (parent := Path(model.partition("/")[0])).is_dir()
+        ):
+            raise ModelError(
+                f"The directory '{parent}' has no model '{Path(model).name}', and the Hub does not give '{model}'. "
+                "Correct the path, or check the connection to the Hub."
+            )
         _check_base(model)
         return
     folder = as_place(resolve_model(model))

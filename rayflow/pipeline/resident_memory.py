@@ -13,7 +13,7 @@ from rayflow.models.vllm.settings import CPU_KV_CACHE_GIB
 from rayflow.pipeline.runners.resident import role_of
 from rayflow.pipeline.stages.base import Resources, ShardStage, Stage
 from rayflow.runtime.gpu_specs import GIB
-from rayflow.runtime.hardware import processor_has, torch_dtype
+from rayflow.runtime.hardware import computed_in, torch_dtype
 from rayflow.training.memory import ModelSize, cpu_training_bytes, model_size
 
 _PROCESS = 0.6 * GIB
@@ -56,4 +56,5 @@ def _model_bytes(used: Resources, sizes: list[ModelSize], num_workers: int) -> f
 
 
 def _computed_in(precision: str | None) -> str:
-    return "bfloat16" if precision != "float32" and processor_has(torch_dtype("bfloat16")) else "float32"
+    wanted = torch_dtype("float32" if precision == "float32" else "bfloat16")
+    return str(computed_in(wanted, "cpu")).removeprefix("torch.")

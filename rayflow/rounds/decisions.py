@@ -14,6 +14,8 @@ Under an adaptive rate, the last round sets the next `target_kl`:
     harmful                                       x 0.25, which halves the rate
     beyond the drift limit                        x 0.5 or less; for the best round, at least x its scale squared
 
+The target rises above the configured one only while most candidates score below their prompt's best. Otherwise the
+model already gives the responses that it would learn, and a large step mostly breaks what was right.
 
 Without a significant gain over the best model, the target does not rise above a quarter of any target that was too
 large. A named rate follows `tuning.next_tuning`, and never rises to a rate that has done harm. With `stay_close`, it
@@ -48,6 +50,7 @@ _MAX_RETRIES = 3
 """Harmful rounds since the last gain that use up no patience. Each halves the rate, which ends at an eighth."""
 _TOO_LARGE = (LOSSES - {Rule.ORIGINAL_LOSS}) | {DIVERGED, "max_drift"}
 """These failures show that a step was too large. A `lasting_fall` does not, since it need not be significant."""
+_MIN_BEATEN = 0.5
 _TREND_ROUNDS, _TREND_PROMPTS = 3, 1000
 _TREND_MARGIN = 1.0
 """Standard errors by which the candidates' reward must rise."""
@@ -161,7 +164,8 @@ def next_round(config: RunConfig, history: History) -> Round:
         # It gained, and its excess is removed. The nights' cut would stall a job that has only touched the limit.
         factor = max(tuning.rate_factor, last.scale) if last.is_best else tuning.rate_factor
         usual, is_compared = config.train.target_kl, last.best_reward is not None
-        highest = usual * (TARGET_GROWTH if is_compared else 1)
+        has_room = last.beaten is None or last.beaten > _MIN_BEATEN
+        highest = usual * (TARGET_GROWTH if is_compared and has_room else 1)
         target = next_target(last, factor, usual, highest)
         if factor >= 1:
             target = max(target, _raised_target(last, target, usual, highest, results.values()))

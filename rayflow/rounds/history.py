@@ -63,6 +63,7 @@ class Result:
         untrained: why it has no model; "" if it has one.
         target_kl: None unless its learning rate was adaptive.
         sampled: the mean reward of its candidates, with its standard error. It measures the model that it began with.
+        beaten: the fraction of those candidates that another candidate for the same prompt has outscored.
         drift: from before the update was multiplied by `scale`. `kept_drift` is from afterwards.
         num_rows: the prompts that it trained on.
         distinct: the mean number of different responses among a training prompt's `num_candidates`.
@@ -82,6 +83,7 @@ class Result:
     learning_rate: float = 0.0
     target_kl: float | None = None
     sampled: Scores | None = None
+    beaten: float | None = None
     stay_close: float = 0.0
     drift: float | None = None
     kept_drift: float | None = None

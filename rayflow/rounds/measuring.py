@@ -9,6 +9,7 @@ from itertools import islice
 import numpy as np
 
 from rayflow.config import RunConfig
+from rayflow.core.outcomes import TOLERANCE
 from rayflow.core.rows import Episodes, Texts
 from rayflow.core.rows import Scores as CandidateScores
 from rayflow.core.schema import view
@@ -121,12 +122,14 @@ def _figures(plan: Plan) -> Result:
     assert isinstance(config, RunConfig)
     extra, candidates, drift = train.manifest().extra, candidates_of(train), drift_of(plan.artifacts)
     responses = _first_candidates(plan)
+    sampled, beaten = _sampled_scores(plan)
     measuring = (plan.artifacts[name] for name in plan.dependents(["train"])[1:])
     return Result(
         learning_rate=(winner(candidates).learning_rate if candidates else trained_rate(config.train, extra))
         or 0.0,
         target_kl=config.train.target_kl if config.train.is_adaptive else None,
-        sampled=_sampled_scores(plan),
+        sampled=sampled,
+        beaten=beaten,
         stay_close=config.train.stay_close,
         drift=extra.get("unscaled_drift", drift and drift.kl),
         kept_drift=drift.kl if drift else None,
@@ -139,19 +142,23 @@ def _figures(plan: Plan) -> Result:
     )
 
 
-def _sampled_scores(plan: Plan) -> Scores | None:
-    """None unless the policy's own candidates were scored."""
+def _sampled_scores(plan: Plan) -> tuple[Scores | None, float | None]:
+    """`Result.sampled` and `Result.beaten`. Both are None unless the policy's own candidates were scored."""
     config = plan.config
     assert isinstance(config, RunConfig)
     if "score" not in plan.artifacts or not config.trains_on_own_samples:
-        return None
+        return None, None
     sources = [plan.artifacts["score"]]
-    rows = (row for index in each_shard(sources) for row in read_rows(sources, index, CandidateScores))
-    means = np.array([row.rewards.mean() for row in rows if len(row.rewards)])
-    if not len(means):
-        return None
+    rows = (
+        row.rewards for index in each_shard(sources) for row in read_rows(sources, index, CandidateScores)
+    )
+    figures = [(own.mean(), np.mean(own < own.max() - TOLERANCE)) for own in rows if len(own)]
+    if not figures:
+        return None, None
+    means, beaten = np.array(figures).T
     error = float(means.std() / np.sqrt(len(means)))
-    return Scores(rewards={REWARD: float(means.mean())}, errors={REWARD: error}, num_prompts=len(means))
+    scores = Scores(rewards={REWARD: float(means.mean())}, errors={REWARD: error}, num_prompts=len(means))
+    return scores, float(beaten.mean())
 
 
 def _first_candidates(plan: Plan) -> list[Sequence[str]]:

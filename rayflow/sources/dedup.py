@@ -18,6 +18,7 @@ import unicodedata
 from array import array
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import Any, Literal
 
@@ -67,16 +68,52 @@ class DedupOptions(Options):
     near: NearOptions | None = NearOptions()
 
 
-class Deduplicator:
-    """Keeps the first of prompts that say the same. A context manager: its scratch space goes with it.
+class DuplicateKeys:
+    """Gives a prompt some 64-bit numbers. `Deduplicator` drops a prompt only for one that shares a number with it.
 
     `boilerplate` has the texts of a prompt template, which make no two prompts near-duplicates.
     """
 
     def __init__(self, options: DedupOptions, boilerplate: Sequence[str] = ()) -> None:
         self._boilerplate = [text for text in boilerplate if text.strip()]
-        self._options = options
-        self._near = None if options.near is None else NearIndex(options.near)
+        self.near = None if options.near is None else _near_index(options.near)
+
+    def __call__(self, prompt: Prompt) -> list[int]:
+        text, salt = self.compared(prompt)
+        shingles = self.near and self.near.shingles(text)
+        return [exact_key(prompt), *(self.near.bands(shingles, salt) if self.near and shingles else ())]
+
+    def identity(self) -> dict[str, Any]:
+        """What the keys depend on. An example's keys cover the settings and the MinHash library's version."""
+        example = Prompt(prompt_id="", prompt=" ".join(map(str, range(1000))), messages=(), target=None)
+        return {"boilerplate": self._boilerplate, "example": self(example)}
+
+    def compared(self, prompt: Prompt) -> tuple[str, int]:
+        """The text to compare, and a hash of its context. Only prompts with the same context are compared.
+
+        A system message, a list of tools or few-shot turns would outweigh the question.
+        """
+        context = [normalized(turn["content"]) for turn in prompt.messages[:-1]]
+        text = replace(prompt, messages=prompt.messages[-1:]).text
+        for fixed in self._boilerplate:
+            text = text.replace(fixed, " ", 1)
+        return normalized(text), _number(repr(context).encode())
+
+
+def exact_key(prompt: Prompt) -> int:
+    """The same for prompts that differ only in case, whitespace or Unicode normalization."""
+    return _number(normalized(prompt.text).encode())
+
+
+class Deduplicator:
+    """Keeps the first of prompts that say the same. A context manager: its scratch space goes with it.
+
+    The arguments are those of `DuplicateKeys`.
+    """
+
+    def __init__(self, options: DedupOptions, boilerplate: Sequence[str] = ()) -> None:
+        keys = DuplicateKeys(options, boilerplate)
+        self._options, self._near, self._compared = options, keys.near, keys.compared
         self._folder = tempfile.TemporaryDirectory(prefix="rayflow-dedup-")
         self._scratch = sqlite3.connect(Path(self._folder.name) / "scratch.sqlite", isolation_level=None)
         # Lost with the process anyway: no journal, no waiting for the disk, one transaction that never ends.
@@ -125,17 +162,6 @@ class Deduplicator:
         self._scratch.execute("INSERT INTO seen VALUES (?, ?)", (digest, prompt.prompt_id))
         return None
 
-    def _compared(self, prompt: Prompt) -> tuple[str, int]:
-        """The text to compare, and a hash of its context. Only prompts with the same context are compared.
-
-        A system message, a list of tools or few-shot turns would outweigh the question.
-        """
-        context = [normalized(turn["content"]) for turn in prompt.messages[:-1]]
-        text = replace(prompt, messages=prompt.messages[-1:]).text
-        for fixed in self._boilerplate:
-            text = text.replace(fixed, " ", 1)
-        return normalized(text), _number(repr(context).encode())
-
     def _add_unless_near(self, index: NearIndex, prompt: Prompt, is_stored: bool) -> Failure | None:
         text, salt = self._compared(prompt)
         if is_stored:
@@ -147,7 +173,7 @@ class Deduplicator:
         shingles = index.shingles(text)
         if not shingles:  # punctuation only: it resembles nothing
             return None
-        bands, hashes = [band ^ salt for band in index.bands(shingles)], _hashes(shingles)
+        bands, hashes = index.bands(shingles, salt), _hashes(shingles)
         candidates = self._candidates(bands)
         similarities = _similarities(hashes, [other for _, other in candidates])
         for (other_id, _), similarity in zip(candidates, similarities, strict=True):
@@ -163,7 +189,7 @@ class Deduplicator:
             shingles = index.shingles(text)
             shared = shingles if self._expected is None else shingles & self._expected
             if shingles and len(shared) / len(shingles) >= index.threshold:
-                self._add(name, _hashes(shingles), [band ^ salt for band in index.bands(shingles)])
+                self._add(name, _hashes(shingles), index.bands(shingles, salt))
         self._scratch.execute("DELETE FROM waiting")
         self._has_waiting = False
 
@@ -219,13 +245,16 @@ class NearIndex:
         runs = zip(*(parts[i:] for i in range(min(self._options.size, len(parts)))), strict=False)
         return set(map((" " if word else "").join, runs))
 
-    def bands(self, shingles: set[str]) -> list[int]:
-        """One signed 64-bit number per band: two texts that share one are compared."""
+    def bands(self, shingles: set[str], salt: int = 0) -> list[int]:
+        """One signed 64-bit number per band: two texts that share one are compared, if their `salt` is the same."""
         sketch = self._empty.copy()
         sketch.update_batch([shingle.encode() for shingle in sorted(shingles)])
         used = np.ascontiguousarray(sketch.hashvalues[: self._num_bands * self._rows], dtype="<u8")
         rows = used.reshape(self._num_bands, self._rows)
-        return [_number(b"%d:" % band + row.tobytes()) for band, row in enumerate(rows)]
+        return [_number(b"%d:" % band + row.tobytes()) ^ salt for band, row in enumerate(rows)]
+
+
+_near_index = cache(NearIndex)
 
 
 def _number(data: bytes) -> int:

@@ -285,7 +285,9 @@ class Artifact:
 
 
 NUM_OTHER_SPLIT = "num_other_split"
-"""The key of `Manifest.extra` that counts the rows of `num_failed` which belong to another split."""
+"""The key of `Manifest.extra` that counts the rows of `num_failed` which were not asked for.
+
+They belong to another split, or lack an answer under `require_target`."""
 
 
 @dataclass(frozen=True)

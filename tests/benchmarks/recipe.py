@@ -6,6 +6,7 @@ The recipe's use rayflow's engine, pairings, losses and optimizer steps in one p
 from __future__ import annotations
 
 import argparse
+import gc
 import json
 import os
 import tempfile
@@ -130,6 +131,8 @@ class _Trials:
                 "target": round(metrics[-1].get(TARGET_KL, 0), 3),
             }
             print(figures, flush=True)
+            del steps, backend
+            gc.collect()  # a trainer is a cycle of references, with gigabytes of weights
             rounds.append(figures)
             models.append(model)
         named = _named(models[::-1][:: max(1, trial.num_rounds // trial.num_points)][::-1])
@@ -160,6 +163,7 @@ class _Trials:
         ]
         return groups, {
             "reward": round(float(np.mean(rewards)), 3),
+            "beaten": round(float(np.mean([each < each.max() for each in rewards])), 3),
             "tokens": round(float(np.mean([len(ids) for _, made in sampled for ids in made.token_ids]))),
             "distinct": round(float(np.mean([len(set(made.responses)) for _, made in sampled])), 1),
             "sampling_seconds": round(seconds),

@@ -19,7 +19,7 @@ def demo():
 @pytest.mark.long
 @pytest.mark.parametrize(("has_bfloat16", "measured_gib"), [(True, 11.7), (False, 12.0)])
 def test_the_demos_estimate_is_within_a_fifth(demo, monkeypatch, has_bfloat16, measured_gib):
-    monkeypatch.setattr(resident_memory, "processor_has", lambda _: has_bfloat16)
+    monkeypatch.setattr("rayflow.runtime.hardware.processor_has", lambda _: has_bfloat16)
     estimate = resident_memory.resident_bytes(residency._pools(demo[1]), is_local=False)
     assert estimate / GIB == pytest.approx(measured_gib, rel=0.2)
 

@@ -92,7 +92,9 @@ def simulate(rng, gain, *, start=0.2, ceiling=0.8, per_round=64, redrawn=0.3, op
             errors={"": error},
             num_prompts=per_round,
         )
-        result = Result(scores=scores(number), sampled=sampled, learning_rate=1e-5 * size, target_kl=target)
+        result = Result(
+            scores=scores(number), sampled=sampled, learning_rate=1e-5 * size, target_kl=target, beaten=0.2
+        )
         against_start = comparison(answers[number], answers[START])
         result = replace(result, beats_start=against_start.is_significant(against_start.gains))
         fall = lasting_fall(history, round_.start, against_start)

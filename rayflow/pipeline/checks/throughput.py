@@ -52,7 +52,6 @@ _SHARDS_PER_WORKER = 4
 class _Batching:
     """The settings of vLLM and of the transformers engine that limit a batch."""
 
-    kv_cache_gib: float | None = setting(None)
     max_num_seqs: int | None = setting(None)
     max_batch_rows: int | None = setting(None)
     enforce_eager: bool | None = setting(None)
@@ -121,7 +120,7 @@ class Sampler:
             tensor_parallel=engine.tensor_parallel_size or 1,
             memory_gpus=engine.tensor_parallel_size or max(1.0, num_gpus),
             utilization=engine.gpu_memory_utilization or min(1.0, num_gpus),
-            cache_limit=batching.kv_cache_gib and batching.kv_cache_gib * GIB,
+            cache_limit=engine.kv_cache_gib and engine.kv_cache_gib * GIB,
             max_num_seqs=limit or (1024 if is_large else 256),
             width=1 if is_fp8 else 4 if engine.dtype == "float32" else 2,
             needs_state_blocks=is_vllm and not extra.get("enforce_eager", batching.enforce_eager),

@@ -19,7 +19,7 @@ from rayflow.errors import ArtifactError, DataError
 from rayflow.pipeline.stages.base import StageContext, WholeStage
 from rayflow.runtime.main_memory import rare_garbage_collection
 from rayflow.runtime.threads import ahead
-from rayflow.sources.base import OTHER_SPLIT
+from rayflow.sources.base import OTHER_SPLIT, UNLABELLED
 from rayflow.sources.columns.resolution import Resolutions, load_resolutions, store_resolutions
 from rayflow.sources.files.locate import source_digest
 from rayflow.sources.read import Look, ignore, read
@@ -130,7 +130,7 @@ class PromptStage(WholeStage):
         except DataError:
             context.artifact.set_aside()  # nothing to go on from: it takes another file, or another reading of it
             raise
-        extra = {SOURCES: dict(taken), NUM_OTHER_SPLIT: reasons[OTHER_SPLIT]}
+        extra = {SOURCES: dict(taken), NUM_OTHER_SPLIT: reasons[OTHER_SPLIT] + reasons[UNLABELLED]}
         return {key: value for key, value in extra.items() if value}
 
     def _write_shards(self, context: StageContext, taken: Counter[str], reasons: Counter[str]) -> int:

@@ -47,7 +47,6 @@ from rayflow.workflows.generation.output import check_columns
 from rayflow.workflows.generation.run import build_generation_plan
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.model.serving import required_pointer
-from rayflow.workflows.refresh.table.changes import stored_prompts
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 
 _UNNAMED = "generate"
@@ -130,7 +129,7 @@ def _of_refresh(folder: RefreshFolder, model: str) -> dict[str, Any]:
     newest = max(stored, key=lambda path: path.stat().st_mtime)
     run = load_config(newest, [], schema_of(newest), stored=True)
     assert isinstance(run, RunConfig)
-    rows = stored_prompts(PreferenceTable(folder.table), folder.latest or 0, ())
+    rows = PreferenceTable(folder.table).prompts(folder.latest or 0)
     return _of_run(run, model, folder.root, _stored_format(model) or prompt_format(run, rows))
 
 

@@ -169,6 +169,7 @@ def erase_copies(folder: RefreshFolder, found: Matches) -> list[int]:
         if version >= found.first_version:
             _erase_run(training_run(folder, version))
     delete(folder.root / "exports")
+    delete(folder.prompt_keys)
     for pool in folder.held_out.glob("version-*"):
         if int(pool.name.removeprefix("version-")) >= found.first_version:
             delete(pool)

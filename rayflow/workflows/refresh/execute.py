@@ -30,8 +30,6 @@ from rayflow.workflows.refresh.pages.page import RefreshOutcome, write_report
 from rayflow.workflows.refresh.retention import clean, is_model_removed
 from rayflow.workflows.refresh.table.carry_over import base_of, maker_of
 from rayflow.workflows.refresh.table.changes import (
-    COLUMNS,
-    PROMPT,
     Attempt,
     Base,
     Request,
@@ -42,6 +40,8 @@ from rayflow.workflows.refresh.table.code_revisions import CodeRevisions
 from rayflow.workflows.refresh.table.delta import PreferenceTable, new_rows
 from rayflow.workflows.refresh.table.gate import AttemptFacts, Findings, Service, examine
 from rayflow.workflows.refresh.table.held_out import store_held_out
+from rayflow.workflows.refresh.table.known_rows import COLUMNS, PROMPT
+from rayflow.workflows.refresh.table.prompt_keys import PromptKeys
 from rayflow.workflows.refresh.table.recipe import (
     Recipe,
     check_rows,
@@ -54,7 +54,6 @@ from rayflow.workflows.refresh.table.recipe import (
 )
 from rayflow.workflows.refresh.table.rescore import rescored_changes
 from rayflow.workflows.refresh.table.stored_samples import stored_rows, with_policies
-from rayflow.workflows.refresh.table.stored_texts import stored_texts
 
 _KEEP_RESPONSES = frozenset({"reward", "selection", PROMPT, COLUMNS})
 """Reasons to compute a row again that leave its responses valid."""
@@ -196,7 +195,7 @@ class Refresh:
             base = self.base()
             is_paid = any(source.is_endpoint for source in self.config.sample.resolved_sources)
             if self.request.pools_held_out:
-                trained = stored_texts(self.table, base.latest or 0)
+                trained = PromptKeys(self.config, base.latest or 0)
                 self._warn(*store_held_out(self._undated, self.folder, self.request.days, trained))
             attempt, told = begin(self.folder.attempts, self.request, base, code.settings, self.config)
             keeps_responses = not _KEEP_RESPONSES.isdisjoint(attempt.counts["todo"])
@@ -209,6 +208,8 @@ class Refresh:
             for text in filter(None, (told, sentence(attempt.counts))):
                 inform(text)
             outcome = self._finish(attempt, base, lock)
+            if self.config.selects and self.config.refresh.missing == "keep":
+                PromptKeys(self.config, self.table.head).update()
             self._clean()
             return outcome
 
@@ -312,7 +313,7 @@ class Refresh:
         failures = failures_in(plan)
         baseline = max((v for v in before if v < written), default=None)
         found = examine(
-            self.table,
+            self.folder,
             written,
             None if baseline is None else self.folder.record(baseline),
             self.config.gate,

@@ -127,9 +127,11 @@ def discard_version(path: Location, version: int | None) -> Entry:
             )
         attempt = table.attempt_of(version) or record.attempt
         ids = set(Attempt(folder.attempts / attempt).pending())
-        ids |= _ids(table, version, attempt) if table.readable(version) else set()
+        ids |= table.ids(version, pc.field("attempt") == attempt) if table.readable(version) else set()
         # A stored table may have carried the rows of a held-back version into promoted ones.
-        in_service = set() if folder.latest is None else _ids(table, folder.latest, attempt)
+        in_service = (
+            set() if folder.latest is None else table.ids(folder.latest, pc.field("attempt") == attempt)
+        )
         ids |= in_service
         parent = lineage[lineage.index(version) - 1] if version in lineage else record.baseline
         if parent is not None and (in_service or version in lineage):
@@ -186,7 +188,7 @@ def _write_without(folder: RefreshFolder, ids: set[str], lock: Claim) -> None:
     table, latest, records = PreferenceTable(folder.table), folder.latest, folder.records()
     lock.check()
     new = table.replace(
-        _ids(table, latest or 0) - ids, (), f"deletion-{secrets.token_hex(4)}", source=latest or 0
+        table.ids(latest or 0) - ids, (), f"deletion-{secrets.token_hex(4)}", source=latest or 0
     )
     if not records:
         return
@@ -413,9 +415,9 @@ def _remove_rows(folder: RefreshFolder, attempt: str, parent: int, lock: Claim) 
     """Promote a new version without an attempt's rows, and with those of `parent` that they replaced."""
     table, latest = PreferenceTable(folder.table), folder.latest
     assert latest is not None
-    removed = _ids(table, latest, attempt)
+    removed = table.ids(latest, pc.field("attempt") == attempt)
     lock.check()
-    staying, earlier = _ids(table, latest) - removed, rows_of(table, parent, sorted(removed))
+    staying, earlier = table.ids(latest) - removed, rows_of(table, parent, sorted(removed))
     new = table.replace(staying, earlier, f"discard-{secrets.token_hex(4)}", source=latest)
     measures = {"whole": measure(table.batches(new, COLUMNS)).to_dict()}
     record = replace(
@@ -450,16 +452,6 @@ def _promote_new(folder: RefreshFolder, record: VersionRecord, lock: Claim) -> N
     )
     lock.check()
     folder.promote(record.version, by=str(record.operation), restores=record.restores)
-
-
-def _ids(table: PreferenceTable, version: int, attempt: str | None = None) -> set[str]:
-    """The prompts of a version; with `attempt` only those that it computed."""
-    where = None if attempt is None else pc.field("attempt") == attempt
-    return {
-        key
-        for batch in table.batches(version, ["prompt_id"], where)
-        for key in batch["prompt_id"].to_pylist()
-    }
 
 
 def _model_advice(folder: RefreshFolder) -> list[str]:

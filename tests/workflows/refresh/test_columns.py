@@ -13,7 +13,7 @@ from rayflow.core.rows import Prompt
 from rayflow.rewards.verifiers.base import RIGHT, WRONG, Verifier, VerifierOptions
 from rayflow.sources.read import read
 from rayflow.workflows.refresh import commands
-from rayflow.workflows.refresh.table.changes import KnownRow
+from rayflow.workflows.refresh.table.known_rows import KnownRow
 from rayflow.workflows.refresh.table.recipe import columns_digest
 from tests.workflows.refresh.conftest import DAYS, Nightly
 

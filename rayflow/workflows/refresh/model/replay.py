@@ -6,12 +6,13 @@ Source: TiC-LM (arXiv:2504.02107), where training on new data with a fixed fract
 
 from __future__ import annotations
 
-import heapq
 import math
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 
+import numpy as np
 import pyarrow.compute as pc
 
 from rayflow.core.seeds import derive
@@ -55,17 +56,15 @@ def ids_by_version(
         usable &= pc.field("date") >= first_day
     versions, ids = table.versions_by_attempt(), defaultdict(list)
     for batch in table.batches(version, ["prompt_id", "attempt"], usable):
-        for row in batch.to_pylist():
-            ids[versions[row["attempt"]]].append(row["prompt_id"])
+        for attempt in batch["attempt"].unique():
+            own = batch["prompt_id"].filter(pc.equal(batch["attempt"], attempt))
+            ids[versions[attempt.as_py()]] += own.to_pylist()
     return dict(ids)
 
 
 def has_targets(table: PreferenceTable, version: int, ids: Collection[str]) -> bool:
     """Whether any of these prompts has a target."""
-    if not ids:
-        return False
-    wanted = _has_target() & pc.field("prompt_id").isin(sorted(ids))
-    return any(batch.num_rows for batch in table.batches(version, ["prompt_id"], wanted))
+    return any(batch.num_rows for batch in table.batches(version, ["prompt_id"], _has_target(), ids))
 
 
 def _has_target() -> pc.Expression:
@@ -98,11 +97,8 @@ def new_and_replayed(
     budget = replay * len(new) / max(1, len(versions))
     number = math.ceil(max(_MIN_REPLAY * budget, budget - sum(len(ids[version]) for version in waiting)))
     # A row's weight is 1 / age: newer rows come from better models, and old topics must still recur.
-    by_age = enumerate(sorted(ids.keys() & learned, reverse=True), start=1)
-    keyed = ((age * _exponential(seed, key), key) for age, version in by_age for key in ids[version])
-    replayed = [key for _, key in heapq.nsmallest(number, keyed)]
+    by_age = [sorted(ids[version]) for version in sorted(ids.keys() & learned, reverse=True)]
+    old, ages = [*chain(*by_age)], np.repeat(np.arange(len(by_age)) + 1, [*map(len, by_age)] or 0)
+    draws = ages * np.random.default_rng(derive(seed, "replay")).exponential(size=len(old))
+    replayed = [old[place] for place in np.argsort(draws)[:number]]
     return TrainingRows(frozenset([*new, *replayed]), tuple(versions), len(new), len(replayed))
-
-
-def _exponential(seed: int, key: str) -> float:
-    return -math.log((derive(seed, "replay", key) % 2**31 + 1) / 2**31)

@@ -44,7 +44,7 @@ from rayflow.workflows.refresh.model.gate import failed_checks, judge_model, sto
 from rayflow.workflows.refresh.model.serving import INITIAL, Pointer
 from rayflow.workflows.refresh.retention import is_run_gone, remove_groups, training_run
 from rayflow.workflows.refresh.runs import rounds_config, train_config
-from rayflow.workflows.refresh.table.changes import Attempt, stored_prompts
+from rayflow.workflows.refresh.table.changes import Attempt
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.export import export, table_rows
 from rayflow.workflows.refresh.todo import line
@@ -133,7 +133,7 @@ class Training:
         outdated = self._outdated_stages() if is_gated and not self._has_rounds else []
         job.run(self.config, force=outdated, retry_failed=retry_failed, is_gated=is_gated)
         vars(self).pop("_artifacts", None)  # another round may be the best now
-        learned = stored_prompts(PreferenceTable(self._folder.table), self._version, ())
+        learned = PreferenceTable(self._folder.table).prompts(self._version)
         write_prompt_format(self.model, prompt_format(self.plan.config, learned))
         remove_groups(self._folder, self._version)
 

@@ -34,9 +34,10 @@ from rayflow.workflows.refresh.pages.failing_rows import FailingRows, failing_ro
 from rayflow.workflows.refresh.pages.nights import Nights
 from rayflow.workflows.refresh.pages.service_chart import service_figure
 from rayflow.workflows.refresh.pages.version_details import Distributions, VersionDetails
-from rayflow.workflows.refresh.table.changes import COLUMNS, NEW, PROMPT, Attempt
+from rayflow.workflows.refresh.table.changes import NEW, Attempt
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.gate import Findings, Verdict, Z
+from rayflow.workflows.refresh.table.known_rows import COLUMNS, PROMPT
 from rayflow.workflows.refresh.table.measure import Drawn
 
 WHY = {

@@ -19,16 +19,14 @@ that is resumed after a kill does the same work even if the data files have grow
 from __future__ import annotations
 
 import json
-import math
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
-from dataclasses import asdict, dataclass, field, replace
-from functools import cache
-from itertools import chain, compress, islice
+from dataclasses import asdict, dataclass, field
+from itertools import chain, islice
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -36,36 +34,39 @@ import pyarrow.compute as pc
 from rayflow.config import PromptSource
 from rayflow.config.refresh import RefreshConfig
 from rayflow.core.rows import SOURCE_COLUMN, Example, Failure, Prompt
-from rayflow.core.schema import from_table, schema_of
 from rayflow.errors import DataError
 from rayflow.pipeline.method import Method
 from rayflow.plans.benchmarks import training_source
 from rayflow.sources.dedup import Deduplicator
 from rayflow.sources.given import EVERY_DAY, UNTIL, dated, grouped, without_days
-from rayflow.sources.lookalikes import Lookalikes
-from rayflow.sources.read import boilerplate_of, deduplicator, read
+from rayflow.sources.read import deduplicator, read
 from rayflow.storage.artifact import differences, fingerprint
 from rayflow.storage.files import read_json, replacing, write_json
 from rayflow.storage.paths import Place, delete
 from rayflow.workflows.refresh.days import Days
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.table.day_rows import DayRows
-from rayflow.workflows.refresh.table.delta import BATCH_ROWS, PreferenceTable
+from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.examples import as_prompt
 from rayflow.workflows.refresh.table.held_out import Exclusions
+from rayflow.workflows.refresh.table.known_rows import (
+    KnownRow,
+    is_outdated,
+    known_rows,
+    oldest_off_policy,
+)
+from rayflow.workflows.refresh.table.prompt_keys import PromptKeys
 from rayflow.workflows.refresh.table.recipe import (
-    PARTS,
     Recipe,
     columns_digest,
     content_of,
     needs_of_reward,
     recipe_of,
 )
-from rayflow.workflows.refresh.table.stored_texts import stored_texts
+from rayflow.workflows.refresh.table.tallies import Tallies
 from rayflow.workflows.refresh.todo import line, read_back
 
-NEW, PROMPT, COLUMNS = "new", "prompt", "columns"
-HELD_BACK, ROLLED_BACK, RECOMPUTE = "held back", "rolled back", "recompute"
+NEW, HELD_BACK, ROLLED_BACK, RECOMPUTE = "new", "held back", "rolled back", "recompute"
 TODO, PENDING = "todo.jsonl", "pending.txt"
 DAYS = "days.txt"
 EARLIER = "earlier-policies.json"
@@ -73,37 +74,6 @@ FILES = ("carried.txt", "restored.txt", TODO, PENDING, DAYS, "dropped.jsonl")
 """What a decision is written to, beside plan.json; only TODO, PENDING and DAYS are read once its attempt is done."""
 _MAX_ANNOUNCED, _MAX_ANNOUNCED_CHARACTERS = 5_000, 5_000_000
 """Of new prompts whose shingles are held in memory: about 100 MB."""
-_MAX_READ_TWICE = 5_000
-"""Stored prompts that the data may bring again, or a tenth of the table, before it counts as a copy of the table."""
-
-
-class KnownRow(NamedTuple):
-    """What decides whether a row of the table is computed again.
-
-    Attributes:
-        content: see `content_of`.
-        changed_part: the part of the recipe that has changed since; None if none has.
-        columns: see `columns_digest`; None for a row from before there was metadata, whose reward saw no column.
-        attempt, date: that computed it.
-        is_off_policy: a model that was in service earlier sampled it, which does not outdate it.
-    """
-
-    content: str
-    changed_part: str | None
-    columns: str | None
-    attempt: str = ""
-    date: str = ""
-    is_off_policy: bool = False
-
-    def outdated_by(self, content: str, columns: str) -> str | None:
-        """Why the row is not what a prompt with these hashes would give today; None if it is."""
-        if content != self.content:
-            return PROMPT
-        return self.changed_part or (None if self.columns in (None, columns) else COLUMNS)
-
-
-Known = dict[str, KnownRow]
-"""By prompt id."""
 
 
 @dataclass(frozen=True)
@@ -195,18 +165,24 @@ class Changes:
         self._exclusions = Exclusions(config, self._root)
         filters = self._exclusions.identity(request.pools_held_out)
         self._filters = fingerprint(filters | {"dedup": config.selects and config.refresh.dedup.identity()})
-        self._touched = self._touched_rows()
-        earlier = request.earlier_policies
-        self._head = known_rows(base.table, base.head, recipe, self._columns, earlier, self._touched)
-        self._promoted = self._head
+        table, earlier = base.table, request.earlier_policies
+        self._is_head_of_maker = base.maker is not None and table.written(base.maker.name) == base.head
+        self._resampled = oldest_off_policy(table, base.latest, recipe, earlier, request.resample)
+        self._untouched: set[str] = set()
+        self._touched: set[str] | None = None
+        if self._has_checked_rows(recipe):
+            keys = PromptKeys(config, base.head or 0)
+            self._touched = self._touched_rows(keys)
+            self._untouched = keys.ids - self._touched
+        self._head = self._promoted = known_rows(
+            table, base.head, recipe, self._columns, earlier, self._touched
+        )
         if base.latest != base.head:
-            self._promoted = known_rows(base.table, base.latest, recipe, self._columns, earlier)
-        self._resampled = oldest_off_policy(self._promoted, request.resample)
+            self._promoted = known_rows(table, base.latest, recipe, self._columns, earlier, self._touched)
         self._first_days = base.maker.pending() if base.maker and base.latest != base.head else {}
         self._own_ids: set[str] = set()
         self._undone_ids: set[str] = set()
-        self._untouched = self._untouched_rows()
-        self._kept = set(self._untouched)
+        self._kept: set[str] = set()
         self._todo: Counter[str] = Counter()
         self._dropped: Counter[str] = Counter()
         self._totals = Counter(carried=len(self._untouched))
@@ -249,7 +225,7 @@ class Changes:
                 self._totals[where] += 1
                 self._kept.add(item.prompt_id)
             files["days"].writelines(self._day_rows.lines())
-        if not self._kept and self._request.days.sources:
+        if not (self._kept or self._untouched) and self._request.days.sources:
             raise DataError(
                 f"{self._config.prompts.train.name} holds no usable prompt: {dict(self._dropped)}."
             )
@@ -260,45 +236,40 @@ class Changes:
         write_json(self._folder / "plan.json", data)
         return data
 
-    def _touched_rows(self) -> set[str] | None:
-        """The stored prompts that tonight's data has, has lost or may duplicate; None if any row may be affected.
+    def _has_checked_rows(self, recipe: Recipe) -> bool:
+        """Whether the stored rows have passed tonight's filters and recipe, so that most need not be read."""
+        base = self._base
+        if self._config.refresh.missing != "keep" or base.undone or not self._is_head_of_maker:
+            return False
+        assert base.maker is not None and base.head is not None
+        if (base.maker.plan or {}).get("filters") != self._filters:
+            return False
+        recipes = {each.recipe for each in Tallies(self._root).of(base.head)}
+        return not any(is_outdated(each, recipe, self._request.earlier_policies) for each in recipes)
 
-        The other rows have passed the same filters in the night that wrote the promoted version, and need no check.
-        """
-        base, config, request = self._base, self._config, self._request
-        if config.refresh.missing != "keep" or config.source == "given" or request.recompute:
-            return None
-        if base.head is None or base.head != base.latest or base.undone or base.maker is None:
-            return None
-        if base.unjudged != base.maker.name or (base.maker.plan or {}).get("filters") != self._filters:
-            return None
-        ids = {key for batch in base.table.batches(base.head, ["prompt_id"]) for key in batch[0].to_pylist()}
-        touched, most = set[str](), max(_MAX_READ_TWICE, len(ids) // 10)
-        lookalikes = Lookalikes(config.refresh.dedup, boilerplate_of(config.prompts.train))
-        rows = (row for day, source in request.days.sources.items() for row in self._rows(day, source))
-        has_failures = len(ids) < base.maker.num_wanted and base.maker.todo.exists()
-        owed = (
-            row for row in (read_back(base.maker.todo) if has_failures else ()) if row.prompt_id not in ids
-        )
-        prompts, has_new = (row for row in chain(rows, owed) if isinstance(row, Prompt)), False
-        while batch := list(islice(prompts, BATCH_ROWS)):
-            touched.update(row.prompt_id for row in batch if row.prompt_id in ids)
-            if len(touched) > most:
-                return None
-            if config.selects and (new := [row for row in batch if row.prompt_id not in ids]):
-                last_turns = [replace(row, messages=row.messages[-1:]).text for row in new]
-                lookalikes.add([row.text for row in new], last_turns)
-                has_new = True
-        for texts in stored_texts(base.table, base.head) if has_new else ():
-            touched.update(compress(texts.ids, lookalikes.find(texts.whole, texts.last_turns)))
+    def _touched_rows(self, keys: PromptKeys) -> set[str]:
+        """The stored prompts that tonight's data has, has lost or may duplicate, and those that are not promoted."""
+        base, request, touched = self._base, self._request, set(self._resampled)
+
+        def new_prompts() -> Iterator[Prompt]:
+            rows = (row for day, source in request.days.sources.items() for row in self._rows(day, source))
+            owed = (row for row in self._last_todo(len(keys.ids)) if row.prompt_id not in keys.ids)
+            for row in chain(rows, owed):
+                if isinstance(row, Prompt) and row.prompt_id in keys.ids:
+                    touched.add(row.prompt_id)
+                elif isinstance(row, Prompt) and self._config.selects:
+                    yield row
+
+        touched |= keys.lookalikes(new_prompts())
+        touched |= keys.missing() if self._config.selects else set()
+        # Only a row that was computed on a day or later can have that day's votes.
+        days = [request.date, *(request.replaced_days if self._config.source == "given" else ())]
+        touched |= base.table.ids(keys.version, pc.field("date") >= min(days))
+        if (latest := base.latest or 0) != keys.version:
+            later = [name for name, version in base.table.versions_by_attempt().items() if version > latest]
+            touched |= base.table.ids(keys.version, pc.field("attempt").isin(later))
+            touched |= base.table.ids(latest) - keys.ids
         return touched | self._day_rows.removed(request.replaced_days)
-
-    def _untouched_rows(self) -> list[str]:
-        """The rows that are carried over without being read."""
-        if self._touched is None:
-            return []
-        checked = self._touched | self._resampled
-        return [key for key, row in self._head.items() if row.changed_part is None and key not in checked]
 
     def _is_stored(self, prompt: Prompt) -> bool:
         return prompt.prompt_id in self._head or prompt.prompt_id in self._promoted
@@ -364,7 +335,7 @@ class Changes:
             removed = self._day_rows.removed(
                 self._request.replaced_days if self._config.source != "given" else ()
             )
-            yield from self._missing(seen.union(removed, self._untouched))
+            yield from self._missing(seen | removed)
         yield from (
             item for item in self._read() if isinstance(item, Failure) or item.prompt_id not in self._head
         )
@@ -419,8 +390,8 @@ class Changes:
                         yield dated(rest, day)
 
         def stored(version: int) -> Iterator[Prompt]:
-            untouched = self._promoted.keys() - {row.prompt_id for row in rows() if isinstance(row, Prompt)}
-            for row in self._without_own_days(stored_prompts(base.table, version, untouched)):
+            ids = self._promoted.keys() & {row.prompt_id for row in rows() if isinstance(row, Prompt)}
+            for row in self._without_own_days(base.table.prompts(version, ids)):
                 if rest := without_days(row, [EVERY_DAY] if days.undated_tasks else []):
                     yield dated(rest, UNTIL + self._promoted[row.prompt_id].date)
 
@@ -445,19 +416,25 @@ class Changes:
         for version in dict.fromkeys(
             each for each in (base.head, base.latest, *base.undone) if each is not None
         ):
-            for prompt in self._without_own_days(stored_prompts(base.table, version, without=seen)):
+            ids = base.table.ids(version) if self._touched is None else self._touched
+            for prompt in self._without_own_days(base.table.prompts(version, ids - seen)):
                 if version != base.latest and base.is_discarded(prompt.prompt_id, version):
                     continue
                 seen.add(prompt.prompt_id)
                 if version in base.undone:
                     self._undone_ids.add(prompt.prompt_id)
                 yield prompt
-        is_complete = self._touched is not None and base.maker and len(self._head) == base.maker.num_wanted
-        if base.maker is not None and not is_complete and base.maker.todo.exists():
-            written = base.table.written(base.maker.name) or 0
-            for prompt in self._without_own_days(read_back(base.maker.todo)):
-                if prompt.prompt_id not in seen and not base.is_discarded(prompt.prompt_id, written):
-                    yield prompt
+        written = base.maker and base.table.written(base.maker.name)
+        for prompt in self._without_own_days(self._last_todo(len(self._head) + len(self._untouched))):
+            key = prompt.prompt_id
+            if not (key in seen or key in self._untouched or base.is_discarded(key, written or 0)):
+                yield prompt
+
+    def _last_todo(self, num_rows: int) -> Iterator[Prompt]:
+        """What the last night was to compute, unless the head is its version and these rows are all that it wanted."""
+        maker = self._base.maker
+        is_complete = maker is not None and self._is_head_of_maker and num_rows == maker.num_wanted
+        return iter(()) if maker is None or is_complete or not maker.todo.exists() else read_back(maker.todo)
 
     def _counts(self) -> dict[str, Any]:
         gone = len(self._head.keys() - self._kept)
@@ -475,70 +452,10 @@ def _length(item: Prompt | Failure) -> int:
     return len(item.question) if isinstance(item, Prompt) else 0
 
 
-def known_rows(
-    table: PreferenceTable,
-    version: int | None,
-    recipe: Recipe,
-    columns: Sequence[str] | None = (),
-    earlier_policies: Collection[str] = (),
-    with_columns: Collection[str] | None = None,
-) -> Known:
-    """The rows of a version, and whether today's recipe would make them again; none of no version.
-
-    `columns` are those that the reward reads; None for all. A row of `earlier_policies` counts as today's policy's.
-    Only the rows `with_columns` get their digest, or all if that is None.
-    """
-    known: Known = {}
-    if version is None:
-        return known
-    is_digested = (columns is None or columns) and (with_columns is None or with_columns)
-    metadata = ["metadata"] if is_digested else []
-
-    @cache  # a table has many rows, and few recipes
-    def compared(*parts: str) -> tuple[str | None, bool]:
-        made_by = Recipe(**dict(zip(PARTS, parts, strict=True)))
-        changed = recipe.changed_part(made_by)
-        if changed == "policy" and made_by.identity()["policy"] in earlier_policies:
-            return recipe.changed_part(replace(made_by, policy=recipe.policy)), True
-        return changed, False
-
-    names = ["prompt_id", "content", "attempt", "date", *PARTS]
-    for batch in table.batches(version, [*names, *metadata]):
-        ids, contents, attempts, dates, *parts = (batch[name].to_pylist() for name in names)
-        digests: list[str | None] = [None] * len(ids)
-        for index, key in enumerate(ids if metadata else ()):
-            if with_columns is None or key in with_columns:
-                text = batch["metadata"][index].as_py()
-                digests[index] = None if text is None else columns_digest(text, columns)
-        rows = zip(ids, contents, digests, attempts, dates, map(compared, *parts), strict=True)
-        for key, content, digest, attempt, date, (changed, is_off_policy) in rows:
-            known[key] = KnownRow(
-                content, changed, digest, sys.intern(attempt), sys.intern(date), is_off_policy
-            )
-    return known
-
-
-def oldest_off_policy(rows: Known, fraction: float) -> set[str]:
-    """Up to this fraction of all rows: the oldest of those that an earlier model sampled."""
-    if not fraction:
-        return set()
-    by_age = sorted((row.date, key) for key, row in rows.items() if row.is_off_policy)
-    return {key for _, key in by_age[: math.ceil(fraction * len(rows))]}
-
-
-def stored_prompts(table: PreferenceTable, version: int, without: Collection[str]) -> Iterator[Prompt]:
-    """The prompts of a version's rows, except some."""
-    for batch in table.batches(version, schema_of(Prompt).names):
-        if any(wanted := [key not in without for key in batch["prompt_id"].to_pylist()]):
-            for prompt in from_table(pa.Table.from_batches([batch.filter(pa.array(wanted))]), Prompt):
-                yield prompt if prompt.metadata else replace(prompt, metadata="")  # null in older rows
-
-
 def rows_of(table: PreferenceTable, version: int, ids: list[str]) -> Iterator[pa.Table]:
     """Some rows of a version, whole."""
     if ids:
-        chosen = pc.field("prompt_id").isin(ids)
-        yield from (pa.Table.from_batches([batch]) for batch in table.batches(version, where=chosen))
+        yield from (pa.Table.from_batches([batch]) for batch in table.batches(version, ids=ids))
 
 
 def read_ids(path: Place) -> list[str]:

@@ -15,9 +15,9 @@ import re
 import secrets
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import wraps
-from itertools import groupby
+from itertools import groupby, islice
 from operator import itemgetter
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -62,6 +62,9 @@ PROVENANCE = ("content", "policy", "sampling", "reward", "selection", "date", "a
 """Content hash of the prompt, the four parts of the recipe, and the day and the try that computed the row."""
 
 PARTITIONS = ("date", "policy")
+
+FILE = "__filename"
+"""Arrow's name for a row's data file, as a column."""
 
 GROUP_ROWS = 512
 FILE_ROWS = 8 * GROUP_ROWS
@@ -160,13 +163,17 @@ class PreferenceTable:
         version: int,
         columns: Collection[str] | None = None,
         where: pc.Expression | None = None,
+        ids: Collection[str] | None = None,
+        files: Collection[str] | None = None,
     ) -> Iterator[pa.RecordBatch]:
         """The rows of a version, in no particular order, a bounded number at a time.
 
         Args:
             version: which.
-            columns: names; all if None. No other column is read from disk.
+            columns: names, or `FILE`; all if None. No other column is read from disk.
             where: only rows for which this holds.
+            ids: only the rows of these prompts. Of row groups without any, nothing but the ids is read.
+            files: only the rows of these `data_files`.
 
         Raises:
             ArtifactError: no such version, or retention removed its data.
@@ -174,16 +181,12 @@ class PreferenceTable:
         names = list(SCHEMA.names if columns is None else columns)
         attempts, given = Attempts(str(self.folder)), 0
         data = self._dataset(version)
+        if files is not None:
+            data = _of_files(data, [each for each in data.get_fragments() if each.path in files])
         while True:
             try:
                 seen = 0  # after an outage the scan starts over, in the same order
-                for batch in data.to_batches(
-                    columns=names,
-                    filter=where,
-                    batch_size=BATCH_ROWS,
-                    batch_readahead=1,
-                    fragment_readahead=1,
-                ):
+                for batch in _scan(data, names, where, ids):
                     seen += batch.num_rows
                     if seen > given:
                         attempts = Attempts(str(self.folder))
@@ -197,6 +200,19 @@ class PreferenceTable:
                 ) from None
             except Exception as error:
                 _wait_after(error, self.folder, attempts)
+
+    def ids(
+        self, version: int, where: pc.Expression | None = None, files: Collection[str] | None = None
+    ) -> set[str]:
+        """The prompts of some `batches`."""
+        batches = self.batches(version, ["prompt_id"], where, files=files)
+        return {key for batch in batches for key in batch[0].to_pylist()}
+
+    def prompts(self, version: int, ids: Collection[str] | None = None) -> Iterator[Prompt]:
+        """The prompts of a version's rows, or of those with these ids."""
+        for batch in self.batches(version, schema_of(Prompt).names, ids=ids):
+            for prompt in from_table(pa.Table.from_batches([batch]), Prompt):
+                yield prompt if prompt.metadata else replace(prompt, metadata="")  # null in older rows
 
     @_retried
     def _dataset(self, version: int) -> Any:
@@ -369,6 +385,39 @@ class PreferenceTable:
             if _is_store_error(error):
                 raise
             raise ArtifactError(f"{self.folder} has no version {version} ({error}).") from error
+
+
+def _scan(
+    data: Any, names: list[str], where: pc.Expression | None, ids: Collection[str] | None
+) -> Iterator[pa.RecordBatch]:
+    """Arrow's own filter of ids would read every column of every row, and search the ids for each row group."""
+    size = GROUP_ROWS if names == ["prompt_id"] else BATCH_ROWS
+    settings = {"filter": where, "batch_size": size, "batch_readahead": 1, "fragment_readahead": 1}
+    if ids is None:
+        yield from data.to_batches(columns=names, **settings)
+    elif wanted := set(ids):
+        columns = list({*names, "prompt_id"})
+        for batch in _row_groups_with(data, wanted).to_batches(columns=columns, **settings):
+            yield batch.select(names).filter([key in wanted for key in batch["prompt_id"].to_pylist()])
+
+
+def _row_groups_with(data: Any, ids: set[str]) -> Any:
+    """The part of a dataset that has these prompts."""
+    files = []
+    scanned = data.scanner(columns=["prompt_id"]).scan_batches()
+    for _, parts in groupby(scanned, key=lambda each: each.fragment.path):
+        batches, (file, *_) = zip(*parts, strict=True)
+        if not ids.isdisjoint(own := pa.Table.from_batches(batches)[0].to_pylist()):
+            rows = iter(own)
+            groups = [each.id for each in file.row_groups if ids.intersection(islice(rows, each.num_rows))]
+            files.append(file.subset(row_group_ids=groups))
+    return _of_files(data, files)
+
+
+def _of_files(data: Any, files: list[Any]) -> Any:
+    from pyarrow.dataset import FileSystemDataset
+
+    return FileSystemDataset(files, data.schema, data.format, data.filesystem)
 
 
 def _parts(table: Any) -> dict[str, Part]:

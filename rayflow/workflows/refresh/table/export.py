@@ -16,7 +16,6 @@ from itertools import chain
 from typing import Any
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from rayflow.errors import ConfigError, DataError
 from rayflow.models.chat.template import ChatOptions
@@ -104,8 +103,7 @@ def table_rows(
     table: PreferenceTable, version: int, ids: Collection[str] | None = None
 ) -> Iterator[dict[str, Any]]:
     """What an export reads of a version's rows, or of those with these ids."""
-    where = None if ids is None else pc.field("prompt_id").isin(sorted(ids))
-    return (row for batch in table.batches(version, _READ, where) for row in batch.to_pylist())
+    return (row for batch in table.batches(version, _READ, ids=ids) for row in batch.to_pylist())
 
 
 def _without_ties(row: dict[str, Any]) -> dict[str, Any]:

@@ -17,31 +17,28 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from functools import cached_property
 from typing import Any, Literal
 
 import numpy as np
-import pyarrow as pa
-import pyarrow.compute as pc
 
 from rayflow.config.refresh import GateOptions
 from rayflow.core import formatting as words
-from rayflow.workflows.refresh.folder import VersionRecord
-from rayflow.workflows.refresh.table.delta import SCHEMA, PreferenceTable
+from rayflow.workflows.refresh.folder import RefreshFolder, VersionRecord
+from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.measure import (
     COLUMNS,
-    NUMBERS,
+    DISTRIBUTIONS,
     Drawn,
     Mean,
     Measures,
-    changed_mean,
+    Sums,
+    Tally,
     compare,
-    mean_of,
-    measure,
 )
 from rayflow.workflows.refresh.table.recipe import Recipe
+from rayflow.workflows.refresh.table.tallies import FileRows, Tallies
 
 Z = 1.96
 KOLMOGOROV = 1.358
@@ -68,8 +65,7 @@ class Evidence:
     Attributes:
         whole: numbers of the new version.
         fresh: of its rows that the last promoted version lacks; None without such a version, or if they are all.
-        before: of the last promoted version, with `service` of one model's rows in it; None before the first. It has
-            no `distinct`.
+        before: of the last promoted version, with `service` of one model's rows in it; None before the first.
         version: the number of that version.
         distances: Kolmogorov-Smirnov distances of the rewards, by scope.
         wanted, failed: prompts that the table should have, and those of them that could not be computed.
@@ -400,50 +396,8 @@ class AttemptFacts:
     has_local_policy: bool = False
 
 
-@dataclass(frozen=True, eq=False)
-class _Version:
-    """One version's rows, or some of them, as often as they are asked for."""
-
-    table: PreferenceTable
-    version: int
-    where: pc.Expression | None = None
-
-    def __call__(self, columns: Sequence[str] = COLUMNS) -> Iterator[pa.RecordBatch]:
-        return self.table.batches(self.version, columns, self.where)
-
-    def among(self, column: str, values: Sequence[str]) -> _Version:
-        """The rows that have one of these values."""
-        return replace(self, where=pc.field(column).isin(pa.array(values, pa.string())))
-
-    def computed_since(self, old: _Version) -> _Version:
-        """The rows of attempts that another version lacks. Their dates spare reading the other days' files."""
-        added = self._attempts() - old._attempts()
-        names, dates = (pa.array(sorted({each[i] for each in added}), pa.string()) for i in (0, 1))
-        return replace(self, where=pc.field("attempt").isin(names) & pc.field("date").isin(dates))
-
-    def missing_from(self, other: _Version) -> _Version:
-        """The rows that another version lacks, or has from another attempt."""
-        mine, others = (
-            pc.binary_join_element_wise(each.keys["prompt_id"], each.keys["attempt"], " ")
-            for each in (self, other)
-        )
-        rows = self.keys.filter(pc.invert(pc.is_in(mine, others)))
-        ids, dates = rows["prompt_id"].combine_chunks(), rows["date"].unique()
-        return replace(self, where=pc.field("prompt_id").isin(ids) & pc.field("date").isin(dates))
-
-    def _attempts(self) -> set[tuple[str, str]]:
-        found = self.keys.group_by(["attempt", "date"], use_threads=False).aggregate([]).to_pydict()
-        return set(zip(found["attempt"], found["date"], strict=True))
-
-    @cached_property
-    def keys(self) -> pa.Table:
-        """Each row's prompt id, attempt and date."""
-        names = ["prompt_id", "attempt", "date"]
-        return pa.Table.from_batches(self(names), pa.schema(map(SCHEMA.field, names)))
-
-
 def examine(
-    table: PreferenceTable,
+    folder: RefreshFolder,
     version: int,
     baseline: VersionRecord | None,
     options: GateOptions,
@@ -452,48 +406,41 @@ def examine(
     """Measure a version and judge it.
 
     Args:
-        table: the table.
+        folder: the table's.
         version: which.
         baseline: the last version promoted before it.
         options: the gate's.
         tried: what this refresh did.
     """
-    rows = _Version(table, version)
-    old = None if baseline is None else _Version(table, baseline.version)
-    whole = _measure_version(rows, old, baseline, tried.verifier)
+    table, tallies = PreferenceTable(folder.table), Tallies(folder)
+    rows, old = tallies.of(version), [] if baseline is None else tallies.of(baseline.version)
+    tallies.store()
+    total, before = _total(rows), None if baseline is None else _total(old)
+    whole = total.measures(tried.verifier)
     if whole.rows and not whole.pairs:  # one day may bring no pair, but a table without any teaches nothing
         whole = replace(whole, paired=Mean(0.0, 0.0 if whole.rows > 1 else math.inf))
-    days = _days(rows, tried)
+    days = _days(table, version, tried)
     evidence = Evidence(
         whole,
         is_verified=tried.verifier,
         wanted=tried.wanted,
         failed=tried.failed,
-        days={day: found for day, (_, found) in days.items()},
+        days={day: each.measures(tried.verifier) for day, each in days.items()},
     )
-    if baseline is None or old is None:
-        drawn = {name: compare(name, (rows, whole), None) for name in ("rewards", "num_tokens")}
-    else:
-        before = measure(old(NUMBERS))
-        drawn = {name: compare(name, (rows, whole), (old, before)) for name in ("rewards", "num_tokens")}
-        new = rows.computed_since(old)
-        fresh, last = measure(new(), tried.verifier), Recipe(**baseline.recipe)
+    if baseline is not None and before is not None:
+        attempts, last = {each.attempt for each in old}, Recipe(**baseline.recipe)
+        fresh = _total(each for each in rows if each.attempt not in attempts)
         is_like_old = tried.service is None or tried.has_earlier_policies
-        peers, policy = (old, last.policy) if is_like_old else _peers(old, tried.recipe, last)
-        reference = (peers, before if peers is old else measure(peers(NUMBERS)))
-        scopes = {"whole": (rows, whole), "fresh": (new, fresh), **days}
-        known = {"whole": drawn["rewards"]} if peers is old else {}
+        reference, policy = (before, last.policy) if is_like_old else _peers(old, tried.recipe, last)
+        scopes = {"whole": total, "fresh": fresh, **days}
+        compared = {scope: compare("rewards", each, reference) for scope, each in scopes.items() if each.rows}
         evidence = replace(
             evidence,
-            fresh=_part(fresh, whole),
-            before=reference[1],
+            fresh=_part(fresh.measures(tried.verifier), whole),
+            before=reference.measures(),
             version=baseline.version,
-            distances={
-                scope: (known.get(scope) or compare("rewards", found, reference))["whole"].distance
-                for scope, found in scopes.items()
-                if found[1].rows
-            },
-            lost=_lost(old.keys["prompt_id"], rows.keys["prompt_id"]),
+            distances={scope: each.distance for scope, each in compared.items() if each},
+            lost=_num_lost(table, baseline.version, version) / max(1, before.rows),
             reward_changed=last.reward != tried.recipe.reward,
             is_retrained=_has_other_weights((baseline.settings or {}).get("reward", {}), tried.reward),
             model_changed=tried.recipe.changed_part(replace(last, policy=policy)) == "policy",
@@ -504,8 +451,8 @@ def examine(
             has_carried=fresh.rows < whole.rows,
         )
         if tried.rescore is not None and _needs_rescoring(options, evidence):
-            changes = tried.rescore(baseline.version)[:, 0] / _unit(reference[1])
-            evidence = replace(evidence, rescored=mean_of(changes))
+            changes = tried.rescore(baseline.version)[:, 0] / _unit(reference.measures())
+            evidence = replace(evidence, rescored=Sums.of(changes).mean)
         # With other settings it is another reward, and meant to prefer other responses.
         is_edit = (baseline.settings or {}).get("reward", {}).get("score") == tried.reward.get("score")
         if (
@@ -516,27 +463,14 @@ def examine(
             and before.rows
         ):
             shares = tried.rescore(baseline.version)[:, 1]
-            evidence = replace(evidence, reversed=mean_of(shares[~np.isnan(shares)]))
-    shown = {name: each["whole"].coarse() if each else None for name, each in drawn.items()}
-    return Findings(evidence, tuple(judge(options, evidence)), shown["rewards"], shown["num_tokens"])
+            evidence = replace(evidence, reversed=Sums.of(shares[~np.isnan(shares)]).mean)
+    drawn = (compare(name, total, before) for name in DISTRIBUTIONS)
+    rewards, tokens = (each and each.coarse() for each in drawn)
+    return Findings(evidence, tuple(judge(options, evidence)), rewards, tokens)
 
 
-def _measure_version(
-    rows: _Version, old: _Version | None, baseline: VersionRecord | None, verifier: bool
-) -> Measures:
-    """The responses are most of a table's bytes, so only those that differ from the baseline's are read."""
-    known = {} if baseline is None else baseline.measures.get("whole", {})
-    value, error = (known.get("distinct", {}).get(key) for key in ("value", "error"))
-    if old is None or value is None or error is None or known["rows"] != old.keys.num_rows:
-        return measure(rows(), verifier)
-    gone = old.missing_from(rows)
-    if 2 * gone.keys.num_rows > known["rows"]:
-        return measure(rows(), verifier)
-    removed, added = measure(gone()), measure(rows.missing_from(old)())
-    distinct = changed_mean(
-        (Mean(value, error), known["rows"]), (removed.distinct, removed.rows), (added.distinct, added.rows)
-    )
-    return replace(measure(rows(NUMBERS), verifier), distinct=distinct)
+def _total(rows: Iterable[FileRows]) -> Tally:
+    return Tally.total(each.tally for each in rows)
 
 
 def _has_other_weights(*rewards: Mapping[str, Any]) -> bool:
@@ -544,30 +478,29 @@ def _has_other_weights(*rewards: Mapping[str, Any]) -> bool:
     return bool(before and now and before != now)
 
 
-def _days(rows: _Version, tried: AttemptFacts) -> dict[str, tuple[_Version, Measures]]:
+def _days(table: PreferenceTable, version: int, tried: AttemptFacts) -> dict[str, Tally]:
     """The unpromoted rows by their first day, if they are of several."""
     ids = defaultdict(list)
     for key, day in tried.first_days.items():
         ids[day].append(key)
-    parts = {day: rows.among("prompt_id", ids[day]) for day in sorted(ids)} if len(ids) > 1 else {}
-    measured = {day: (part, measure(part(), tried.verifier)) for day, part in parts.items()}
-    return {day: each for day, each in measured.items() if each[1].rows}
+    days = sorted(ids) if len(ids) > 1 else []
+    found = {day: Tally.total(map(Tally.of, table.batches(version, COLUMNS, ids=ids[day]))) for day in days}
+    return {day: each for day, each in found.items() if each.rows}
 
 
-def _peers(old: _Version, recipe: Recipe, last: Recipe) -> tuple[_Version, str]:
+def _peers(old: Sequence[FileRows], recipe: Recipe, last: Recipe) -> tuple[Tally, str]:
     """The promoted rows that new ones are compared with, and their policy: today's model's, else the latest one's."""
     counts: Counter[str] = Counter()
     newest: dict[str, str] = {}
-    for batch in old(["policy", "date"]):
-        for (policy, day), number in Counter(zip(*batch.to_pydict().values(), strict=True)).items():
-            counts[policy] += number
-            newest[policy] = max(day, newest.get(policy, ""))
+    for each in old:
+        counts[each.recipe.policy] += each.tally.rows
+        newest[each.recipe.policy] = max(each.date, newest.get(each.recipe.policy, ""))
     own = [policy for policy in counts if recipe.changed_part(replace(recipe, policy=policy)) is None]
     others = ([policy] for policy in sorted(counts, key=newest.__getitem__, reverse=True))
     for policies in (own, *others):
         if policies and sum(counts[policy] for policy in policies) >= min(MIN_PEERS, counts.total()):
-            return old.among("policy", policies), policies[0]
-    return old, next((policy for policy in counts if policy not in own), last.policy)
+            return _total(each for each in old if each.recipe.policy in policies), policies[0]
+    return _total(old), next((policy for policy in counts if policy not in own), last.policy)
 
 
 def _needs_rescoring(options: GateOptions, seen: Evidence) -> bool:
@@ -585,5 +518,7 @@ def _part(found: Measures, whole: Measures) -> Measures | None:
     return found if 0 < found.rows < whole.rows else None
 
 
-def _lost(before: pa.ChunkedArray, after: pa.ChunkedArray) -> float:
-    return len(before.filter(pc.invert(pc.is_in(before, after)))) / len(before) if len(before) else 0.0
+def _num_lost(table: PreferenceTable, old: int, new: int) -> int:
+    """The prompts of one version that another lacks. The files that both have cannot hold any."""
+    before, after = table.data_files(old).keys(), table.data_files(new).keys()
+    return len(table.ids(old, files=before - after) - table.ids(new, files=after - before))

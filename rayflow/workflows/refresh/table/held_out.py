@@ -13,7 +13,6 @@ from rayflow.config import PromptSource
 from rayflow.config.refresh import INITIAL_DAY, RefreshConfig, for_date
 from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import DataError
-from rayflow.sources.dedup import normalized
 from rayflow.sources.read import read
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.files import replacing
@@ -22,7 +21,7 @@ from rayflow.workflows.refresh.corrections import with_first_template
 from rayflow.workflows.refresh.days import Days, has_prompts, has_rows
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.table.deleted import DeletedRows, text_key
-from rayflow.workflows.refresh.table.stored_texts import Texts
+from rayflow.workflows.refresh.table.prompt_keys import PromptKeys
 from rayflow.workflows.refresh.todo import line, read_back, todo_source
 
 HELD_OUT, DELETED = "in prompts.evaluation", "deleted from the table"
@@ -56,14 +55,12 @@ class Exclusions:
                 yield row
 
 
-def store_held_out(
-    config: RefreshConfig, folder: RefreshFolder, days: Days, table: Iterable[Texts]
-) -> list[str]:
+def store_held_out(config: RefreshConfig, folder: RefreshFolder, days: Days, table: PromptKeys) -> list[str]:
     """Keep the held-out rows of the days that a night reads, and of earlier days that have no copy yet.
 
     A prompt that is in the `table` has trained, and is skipped. Returns a warning for each unreadable file.
     """
-    trained = {hash(normalized(text)) for batch in table for text in batch.whole}
+    table.update()
     deleted, warnings = DeletedRows(folder.deleted_keys()), []
     uncopied = {INITIAL_DAY, *folder.finished_days()}.difference(stored_days(folder))
     configs = {day: with_first_template(config, folder, day) for day in uncopied} | days.configs
@@ -73,7 +70,7 @@ def store_held_out(
         assert source is not None
         try:
             if has_prompts(source):
-                rows = (row for row in _usable(source) if hash(normalized(row.text)) not in trained)
+                rows = table.without_stored(list(_usable(source)))
                 write_rows(day_file(folder, day), (row for row in rows if row not in deleted))
             elif day in days.sources and source.name == days.sources[day].name:
                 write_rows(day_file(folder, day), ())

@@ -1,13 +1,14 @@
 """Numbers of a version of the table, by which it is judged: one pass, a bounded number of rows in memory.
 
-Row in: `TableRow` columns. Out: `Measures`, and histograms of rewards and lengths for a comparison of two versions.
+Row in: `TableRow` columns. Out: a `Tally`, which gives `Measures`, and histograms for a comparison of two versions.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Sequence
-from dataclasses import asdict, dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -16,7 +17,7 @@ import pyarrow as pa
 from rayflow.core.outcomes import TOLERANCE, sum_by_prompt
 from rayflow.core.schema import flat
 from rayflow.environments.transcript import whole_texts
-from rayflow.report.histograms import Histogram, bin_edges, count_in_bins
+from rayflow.report.histograms import Histogram, bin_edges
 
 COLUMNS = (
     "prompt_id",
@@ -28,13 +29,21 @@ COLUMNS = (
     "margins",
     "attempt",
 )
-NUMBERS = tuple(name for name in COLUMNS if name not in ("responses", "episodes"))
-"""Enough for every measure but `distinct`, at a small fraction of the bytes."""
 FINE = 64
 """Bins per drawn bin, in which distributions are compared."""
-
-Batches = Callable[[Sequence[str]], Iterable[pa.RecordBatch]]
-"""One pass over some columns of a version's rows."""
+_POINTS, _SUMMED_POINTS = 1024, 16_384
+"""The distinct values that a distribution keeps: of a batch or a file, and of a sum. They bound its error."""
+_SUMS = (
+    "reward",
+    "tokens",
+    "acceptance",
+    "distinct",
+    "paired",
+    "paired_if_verified",
+    "rewards",
+    "num_tokens",
+)
+DISTRIBUTIONS = ("rewards", "num_tokens")
 
 
 @dataclass(frozen=True)
@@ -82,79 +91,166 @@ class Measures:
         return _finite(asdict(self))
 
 
-class _Sums:
-    """Running sums of one number per prompt."""
+@dataclass(frozen=True)
+class Sums:
+    """Of some numbers: how many, their mean, and the sum of their squared distances from it."""
 
-    def __init__(self) -> None:
-        self._count, self._total, self._squares = 0, 0.0, 0.0
+    count: int = 0
+    value: float = 0.0
+    squares: float = 0.0
 
-    def add(self, values: np.ndarray) -> None:
-        """Welford's update by batches: no difference of large sums."""
-        if not values.size:
-            return
-        mean, delta = float(values.mean()), 0.0
-        if self._count:
-            delta = mean - self._total / self._count
-        weight = self._count * values.size / (self._count + values.size)
-        self._squares += float(np.square(values - mean).sum()) + delta * delta * weight
-        self._count += values.size
-        self._total += float(values.sum())
+    @classmethod
+    def of(cls, values: np.ndarray) -> Sums:
+        values = values.astype(np.float64)
+        return (
+            cls(values.size, float(values.mean()), float(values.var() * values.size))
+            if values.size
+            else cls()
+        )
+
+    def __add__(self, other: Sums) -> Sums:
+        """Chan's update, which takes no difference of large sums."""
+        count, delta = self.count + other.count, other.value - self.value
+        share = other.count / max(count, 1)
+        squares = self.squares + other.squares + delta * delta * self.count * share
+        return Sums(count, self.value + delta * share, squares)
 
     @property
     def deviation(self) -> float:
         """Of the values, as a population."""
-        return math.sqrt(self._squares / self._count) if self._count else math.nan
+        return math.sqrt(self.squares / self.count) if self.count else math.nan
 
     @property
     def mean(self) -> Mean:
-        n = self._count
-        error = math.sqrt(self._squares / (n - 1) / n) if n > 1 else math.inf
-        return Mean(self._total / n if n else math.nan, error)
+        n = self.count
+        return Mean(
+            self.value if n else math.nan, math.sqrt(self.squares / (n - 1) / n) if n > 1 else math.inf
+        )
 
 
-def measure(batches: Iterable[pa.RecordBatch], verifier: bool = False) -> Measures:
-    """The numbers of these rows. Under a `verifier` a prompt may be all right or all wrong, and then lacks no pair."""
-    names = ("reward", "tokens", "acceptance", "distinct", "paired", "all_rewards")
-    sums = {name: _Sums() for name in names}
-    rows = responses = pairs = 0
-    ends = {"rewards": [math.inf, -math.inf], "num_tokens": [math.inf, -math.inf]}
-    for batch in batches:
+@dataclass(frozen=True, eq=False)
+class Points:
+    """A distribution: increasing values [n] float64, each with the count [n] int64 of those up to it since the last."""
+
+    values: np.ndarray
+    counts: np.ndarray
+
+    @classmethod
+    def total(cls, parts: Sequence[Points], limit: int) -> Points:
+        """Exact up to `limit` distinct values. Of more, so many quantiles stay, and the lowest value."""
+        values, places = np.unique(
+            np.concatenate([[], *(each.values for each in parts)]), return_inverse=True
+        )
+        sums = np.bincount(places, np.concatenate([[], *(each.counts for each in parts)])).cumsum()
+        if len(values) > limit:
+            kept = np.unique(np.searchsorted(sums, np.linspace(0, sums[-1], limit + 1)))
+            values, sums = values[kept], sums[kept]
+        return cls(values, np.diff(sums, prepend=0).astype(np.int64))
+
+    @property
+    def ends(self) -> tuple[float, float]:
+        return (float(self.values[0]), float(self.values[-1])) if len(self.values) else (math.inf, -math.inf)
+
+
+@dataclass(frozen=True, eq=False)
+class Tally:
+    """What `Measures` and histograms need of a set of rows. The tallies of several sets add up."""
+
+    rows: int
+    pairs: int
+    sums: Mapping[str, Sums]
+    points: Mapping[str, Points]
+
+    @classmethod
+    def of(cls, batch: pa.RecordBatch) -> Tally:
+        """The rows have `COLUMNS`."""
         table = pa.Table.from_batches([batch])
         rewards, sizes = flat(table.column("rewards"))
         # There are more of them than rewards where a further draw could not be scored.
         tokens, responses_each = flat(table.column("num_tokens"))
         margins, counts = flat(table.column("margins"))
-        texts = table.column("responses").to_pylist() if "responses" in table.column_names else []
+        texts = table.column("responses").to_pylist()
         if "episodes" in table.column_names:
-            texts = [
-                whole_texts(text, own or ())
-                for own, text in zip(table["episodes"].to_pylist(), texts, strict=True)
-            ]
-        rows, responses, pairs = rows + len(sizes), responses + len(rewards), pairs + int(counts.sum())
-        sums["reward"].add(_group_means(rewards, sizes))
-        sums["tokens"].add(_group_means(tokens, responses_each))
-        sums["all_rewards"].add(rewards)
-        sums["acceptance"].add(table.column("acceptance_rate").to_numpy())
-        sums["distinct"].add(np.array([len(set(group)) / len(group) for group in texts if group]))
+            episodes = table["episodes"].to_pylist()
+            texts = [whole_texts(text, own or ()) for own, text in zip(episodes, texts, strict=True)]
         has_preference, differ = sum_by_prompt(margins != 0, counts) > 0, _differ(rewards, sizes)
         # A tie is no preference. But where the best of differing responses tie, the prompt lacks nothing.
-        is_exempt = ((counts > 0) & differ) | (verifier & ~differ)
-        sums["paired"].add(has_preference[has_preference | ~is_exempt].astype(np.float64))
-        for name, values in (("rewards", rewards), ("num_tokens", tokens)):
-            if values.size:
-                ends[name] = [min(ends[name][0], values.min()), max(ends[name][1], values.max())]
-    reward_ends, token_ends = ((float(a), float(b)) for a, b in ends.values())
-    return Measures(
-        rows=rows,
-        responses=responses,
-        pairs=pairs,
-        reward=sums["reward"].mean,
-        reward_deviation=sums["all_rewards"].deviation,
-        reward_range=reward_ends,
-        tokens=sums["tokens"].mean,
-        token_range=token_ends,
-        **{name: sums[name].mean for name in ("acceptance", "distinct", "paired")},
-    )
+        is_counted = has_preference | (counts == 0) | ~differ
+        values = {
+            "reward": _group_means(rewards, sizes),
+            "tokens": _group_means(tokens, responses_each),
+            "acceptance": table.column("acceptance_rate").to_numpy(),
+            "distinct": np.array([len(set(group)) / len(group) for group in texts if group]),
+            "paired": has_preference[is_counted],
+            "paired_if_verified": has_preference[is_counted & (has_preference | differ)],
+            "rewards": rewards,
+            "num_tokens": tokens,
+        }
+        points = {name: Points(values[name], np.ones(len(values[name]), np.int64)) for name in DISTRIBUTIONS}
+        sums = {name: Sums.of(values[name]) for name in _SUMS}
+        return cls(len(sizes), int(counts.sum()), sums, points).coarse()
+
+    @classmethod
+    def total(cls, tallies: Iterable[Tally]) -> Tally:
+        """Of all their rows. Only a few tallies are held at a time."""
+        rest = iter(tallies)
+        total = cls._joined([])
+        while some := list(islice(rest, 256)):
+            total = cls._joined([total, *some])
+        return total
+
+    @classmethod
+    def _joined(cls, parts: Sequence[Tally]) -> Tally:
+        return cls(
+            sum(each.rows for each in parts),
+            sum(each.pairs for each in parts),
+            {name: sum((each.sums[name] for each in parts), Sums()) for name in _SUMS},
+            {
+                name: Points.total([each.points[name] for each in parts], _SUMMED_POINTS)
+                for name in DISTRIBUTIONS
+            },
+        )
+
+    @classmethod
+    def from_dict(cls, data: Mapping[str, Any]) -> Tally:
+        """The inverse of `asdict`."""
+        sums = {name: Sums(**each) for name, each in data["sums"].items()}
+        points = {
+            name: Points(np.array(each["values"]), np.array(each["counts"]))
+            for name, each in data["points"].items()
+        }
+        return cls(data["rows"], data["pairs"], sums, points)
+
+    def coarse(self) -> Tally:
+        """The same in a bounded size."""
+        return replace(
+            self, points={name: Points.total([each], _POINTS) for name, each in self.points.items()}
+        )
+
+    def measures(self, verifier: bool = False) -> Measures:
+        """Under a `verifier` a prompt may be all right or all wrong, and then lacks no pair."""
+        sums = self.sums
+        return Measures(
+            rows=self.rows,
+            responses=sums["rewards"].count,
+            pairs=self.pairs,
+            reward_deviation=sums["rewards"].deviation,
+            reward_range=self.points["rewards"].ends,
+            token_range=self.points["num_tokens"].ends,
+            paired=sums["paired_if_verified" if verifier else "paired"].mean,
+            **{name: sums[name].mean for name in ("reward", "tokens", "acceptance", "distinct")},
+        )
+
+    def histogram(self, column: str, edges: np.ndarray) -> Histogram:
+        """Of one of `DISTRIBUTIONS`, whose values the edges span."""
+        points = self.points[column]
+        counts, _ = np.histogram(points.values.clip(edges[0], edges[-1]), edges, weights=points.counts)
+        return Histogram(edges, counts.astype(np.int64), self.sums[column].mean.value)
+
+
+def measure(batches: Iterable[pa.RecordBatch], verifier: bool = False) -> Measures:
+    """The numbers of these rows; see `Tally.measures`."""
+    return Tally.total(map(Tally.of, batches)).measures(verifier)
 
 
 def _differ(values: np.ndarray, sizes: np.ndarray) -> np.ndarray:
@@ -193,60 +289,17 @@ class Drawn:
         return Drawn(before, _coarse(self.after))
 
 
-def mean_of(values: np.ndarray) -> Mean:
-    """The mean of one number per prompt."""
-    sums = _Sums()
-    sums.add(values)
-    return sums.mean
-
-
-def changed_mean(before: tuple[Mean, int], removed: tuple[Mean, int], added: tuple[Mean, int]) -> Mean:
-    """The mean after some prompts were removed and others added. Each mean comes with its number of prompts."""
-    parts = [(sign, *each) for sign, each in ((1, before), (-1, removed), (1, added)) if each[1]]
-    n = sum(sign * size for sign, _, size in parts)
-    if not n:
-        return Mean(math.nan, math.inf)
-    value = sum(sign * size * mean.value for sign, mean, size in parts) / n
-    squares = sum(
-        sign * size * ((mean.error**2 * (size - 1) if size > 1 else 0.0) + (mean.value - value) ** 2)
-        for sign, mean, size in parts
-    )
-    return Mean(value, math.sqrt(max(0.0, squares) / (n - 1) / n) if n > 1 else math.inf)
-
-
-def compare(
-    column: str, after: tuple[Batches, Measures], before: tuple[Batches, Measures] | None
-) -> dict[str, Drawn]:
-    """Distributions of a column of some rows and of their baseline.
-
-    Args:
-        column: "rewards" or "num_tokens".
-        after: the rows.
-        before: the baseline.
-
-    Returns:
-        The two under "whole"; nothing where neither has rows.
-    """
-    name, whole = ("reward_range", False) if column == "rewards" else ("token_range", True)
-    ends = [getattr(each[1], name) for each in (after, before) if each is not None and each[1].rows]
+def compare(column: str, after: Tally, before: Tally | None) -> Drawn | None:
+    """One of `DISTRIBUTIONS`, of some rows and of their baseline; None where neither has rows."""
+    ends = [each.points[column].ends for each in (after, before) if each is not None and each.rows]
     if not ends:
-        return {}
-    edges = bin_edges([np.array(pair, np.float64) for pair in ends], whole=whole)
+        return None
+    edges = bin_edges([np.array(pair, np.float64) for pair in ends], whole=column == "num_tokens")
     fine = np.concatenate(
         [np.linspace(a, b, FINE, endpoint=False) for a, b in zip(edges[:-1], edges[1:], strict=True)]
     )
     fine = np.append(fine, edges[-1])
-    base = None if before is None else _histogram(before[0]([column]), column, fine)
-    return {"whole": Drawn(base, _histogram(after[0]([column]), column, fine))}
-
-
-def _histogram(batches: Iterable[pa.RecordBatch], column: str, edges: np.ndarray) -> Histogram:
-    counts, total, size = np.zeros(len(edges) - 1, np.int64), 0.0, 0
-    for batch in batches:
-        values, _ = flat(pa.chunked_array([batch.column(column)]))
-        counts += count_in_bins(values, edges)
-        total, size = total + float(values.sum()), size + values.size
-    return Histogram(edges, counts, total / size if size else math.nan)
+    return Drawn(None if before is None else before.histogram(column, fine), after.histogram(column, fine))
 
 
 def _coarse(found: Histogram) -> Histogram:

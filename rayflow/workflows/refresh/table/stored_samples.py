@@ -17,7 +17,6 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from rayflow.core.rows import Candidates, Prompt, num_sampled
 from rayflow.core.schema import from_table
@@ -26,15 +25,9 @@ from rayflow.pipeline.stages.sample import SampleStage
 from rayflow.storage.artifact import Artifact
 from rayflow.storage.files import write_json
 from rayflow.storage.paths import names_in
-from rayflow.workflows.refresh.table.changes import (
-    EARLIER,
-    Attempt,
-    Base,
-    Request,
-    known_rows,
-    oldest_off_policy,
-)
+from rayflow.workflows.refresh.table.changes import EARLIER, Attempt, Base, Request
 from rayflow.workflows.refresh.table.delta import EPISODE_COLUMNS
+from rayflow.workflows.refresh.table.known_rows import oldest_off_policy
 from rayflow.workflows.refresh.table.recipe import Recipe, columns_digest
 from rayflow.workflows.refresh.todo import read_back
 
@@ -52,10 +45,7 @@ def stored_rows(
     Each of `wanted` is taken once.
     """
     left, recipe, earlier = set(wanted), attempt.recipe, attempt.earlier_policies()
-    known = (
-        known_rows(base.table, base.latest, recipe, (), request.earlier_policies) if request.resample else {}
-    )
-    resampled = oldest_off_policy(known, request.resample)
+    resampled = oldest_off_policy(base.table, base.latest, recipe, request.earlier_policies, request.resample)
     # An environment's `reset` reads the row's columns, so an episode is valid only while they are the same.
     resets = _reset_arguments(attempt) if stage.environment and stage.environment.factory else {}
     columns = [*SAMPLE_COLUMNS, *recipe.to_dict(), *(("target", "metadata") if resets else ())]
@@ -70,9 +60,7 @@ def stored_rows(
 
     rows: list[Any]
     for version in base.reusable if left else ():
-        # A night's prompts are few beside the table's, and a row costs far more as Python objects.
-        is_left = pc.field("prompt_id").isin(pa.array(list(left), pa.string()))
-        for batch in base.table.batches(version, columns, is_left):
+        for batch in base.table.batches(version, columns, ids=set(left)):
             rows = list(filter(is_reusable, batch.to_pylist()))
             earlier |= {
                 row["prompt_id"]: row["policy"] for row in rows if not _samples_alike(recipe, _recipe(row))

@@ -11,7 +11,7 @@ import pytest
 
 from rayflow.config.refresh import GateOptions
 from rayflow.workflows.refresh.table.gate import Evidence, Verdict, judge
-from rayflow.workflows.refresh.table.measure import Mean, Measures, compare, measure
+from rayflow.workflows.refresh.table.measure import Mean, Measures, Tally, compare, measure
 from tests.workflows.refresh.conftest import DAYS, Nightly
 
 GOOD = Measures(
@@ -198,8 +198,8 @@ def test_the_distance_of_two_distributions_is_scipys() -> None:
 
     rng = np.random.default_rng(1)
     a, b = rng.normal(size=(300, 8)), rng.normal(0.4, 1.3, size=(200, 8))
-    sides = [(lambda _, x=x: [batch(x.tolist())], measure([batch(x.tolist())])) for x in (b, a)]
-    found = compare("rewards", *sides)["whole"]
+    sides = [Tally.total(Tally.of(batch(part.tolist())) for part in np.split(x, 2)).coarse() for x in (b, a)]
+    found = compare("rewards", *sides)
     assert found.distance == pytest.approx(ks_2samp(a.ravel(), b.ravel()).statistic, abs=2e-3)
     assert found.coarse().after.counts.sum() == b.size and found.coarse().before.counts.sum() == a.size
 

@@ -1,14 +1,13 @@
 """A night reads only the stored rows that its data concerns, and decides as if it had read all."""
 
 import json
+import shutil
 
 import pytest
 
-from rayflow.core.rows import Prompt
-from rayflow.core.schema import to_table
-from rayflow.workflows.refresh.table import changes, gate
+from rayflow.workflows.refresh.table import changes
+from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.measure import COLUMNS, measure
-from rayflow.workflows.refresh.table.stored_texts import texts_of
 from tests.workflows.refresh.conftest import DAYS, copied
 
 KEEP = "refresh.missing=keep"
@@ -17,48 +16,85 @@ LONG = " ".join(f"word{number}" for number in range(40))
 
 @pytest.fixture
 def read_ids(monkeypatch):
-    """Of the stored rows that nights have made records of."""
-    ids, stored_prompts = [], changes.stored_prompts
+    """Of the rows of which nights have read more than the id."""
+    ids, batches = set(), PreferenceTable.batches
 
-    def watched(*arguments, **keywords):
-        for row in stored_prompts(*arguments, **keywords):
-            ids.append(row.prompt_id)
-            yield row
+    def watched(table, version, columns=None, *arguments, **keywords):
+        for batch in batches(table, version, columns, *arguments, **keywords):
+            if batch.num_columns > 1 and "prompt_id" in batch.schema.names:
+                ids.update(batch["prompt_id"].to_pylist())
+            yield batch
 
-    monkeypatch.setattr(changes, "stored_prompts", watched)
+    monkeypatch.setattr(PreferenceTable, "batches", watched)
     return ids
 
 
-@pytest.mark.long
-def test_a_night_decides_the_same_without_reading_the_other_rows(nightly, tmp_path, read_ids, monkeypatch):
-    def write(*texts, **last):
-        rows = [*({"prompt": text} for text in texts), last]
-        nightly.prompts.write_text("".join(json.dumps(row) + "\n" for row in rows))
+def write(nightly, *texts, **last):
+    rows = [*({"prompt": text} for text in texts), *([last] if last else [])]
+    nightly.prompts.write_text("".join(json.dumps(row) + "\n" for row in rows))
 
-    write(*(f"What is {number} like?" for number in range(20)), LONG, prompt="Paris")
-    assert nightly.run(DAYS[0], KEEP) == 0
-    write("What is 3 like?", f"{LONG} too", "PARIS", "Rome", prompt="What is 4 like?", target="It is even.")
-    (tmp_path / "copy").mkdir()
-    thorough, num_responses = copied(nightly, tmp_path / "copy"), []
 
-    def counted(batches, *arguments):
-        batches = list(batches)
-        num_responses.extend(each.num_rows for each in batches if "responses" in each.schema.names)
-        return measure(batches, *arguments)
+def counts_of(nightly):
+    return nightly.root.record(nightly.root.latest).counts
 
-    monkeypatch.setattr(gate, "measure", counted)
-    assert nightly.run(DAYS[1], KEEP) == 0
-    assert len(read_ids) <= 3 and sum(num_responses) <= 5
-    record = nightly.root.record(nightly.root.latest)
-    assert record.counts["todo"] == {"new": 1, "prompt": 1} and record.counts["carried"] == 21
-    assert record.counts["dropped"] == {"near-duplicate prompt": 1, "duplicate after normalisation": 1}
-    measured = measure(nightly.table.batches(nightly.root.latest, COLUMNS)).to_dict()
-    assert record.measures["whole"]["distinct"] == pytest.approx(measured["distinct"])
 
-    monkeypatch.setattr(changes.Changes, "_touched_rows", lambda self: None)
-    assert thorough.run(DAYS[1], KEEP) == 0
-    assert len(read_ids) > 20 and thorough.root.record(thorough.root.latest).counts == record.counts
+def assert_same_as_a_full_check(nightly, thorough, day, monkeypatch):
+    monkeypatch.setattr(changes.Changes, "_has_checked_rows", lambda self, recipe: False)
+    assert thorough.run(day, KEEP) == 0
+    assert counts_of(thorough) == counts_of(nightly)
     assert [row["content"] for row in thorough.rows()] == [row["content"] for row in nightly.rows()]
+
+
+@pytest.fixture
+def stored(nightly, tmp_path):
+    write(nightly, *(f"What is {number} like?" for number in range(20)), LONG, "Paris")
+    assert nightly.run(DAYS[0], KEEP) == 0
+    (tmp_path / "copy").mkdir()
+    return nightly
+
+
+@pytest.mark.long
+def test_a_night_decides_the_same_without_reading_the_other_rows(stored, tmp_path, read_ids, monkeypatch):
+    write(stored, "What is 3 like?", f"{LONG} too", "PARIS", "Rome")
+    thorough = copied(stored, tmp_path / "copy")
+    read_ids.clear()
+    assert stored.run(DAYS[1], KEEP) == 0
+    assert len(read_ids) == 4
+    assert counts_of(stored)["todo"] == {"new": 1} and counts_of(stored)["carried"] == 22
+    assert counts_of(stored)["dropped"] == {"near-duplicate prompt": 1, "duplicate after normalisation": 1}
+    assert_same_as_a_full_check(stored, thorough, DAYS[1], monkeypatch)
+    assert len(read_ids) == 23
+
+
+@pytest.mark.long
+def test_the_numbers_of_a_changed_table_are_those_of_all_its_rows(stored):
+    write(stored, "Rome", prompt="What is 4 like?", target="It is even.")
+    assert stored.run(DAYS[1], KEEP) == 0
+    assert counts_of(stored)["todo"] == {"new": 1, "prompt": 1}
+    recorded = stored.root.record(stored.root.latest).measures["whole"]
+    measured = measure(stored.table.batches(stored.root.latest, COLUMNS)).to_dict()
+    assert recorded == {name: pytest.approx(each) for name, each in measured.items()}
+
+
+@pytest.mark.long
+def test_the_night_after_a_held_back_version_decides_the_same(stored, tmp_path, monkeypatch):
+    write(stored, "Rome", prompt="What is 4 like?", target="It is even.")
+    assert stored.run(DAYS[1], KEEP, "refresh.gate.min_rows=100") == 3
+    write(stored, "ROME", "Oslo")
+    thorough = copied(stored, tmp_path / "copy")
+    assert stored.run(DAYS[2], KEEP) == 0
+    assert counts_of(stored)["dropped"] == {"duplicate after normalisation": 1}
+    assert_same_as_a_full_check(stored, thorough, DAYS[2], monkeypatch)
+
+
+@pytest.mark.long
+def test_a_table_without_its_caches_finds_the_duplicates_and_makes_them_again(stored):
+    shutil.rmtree(stored.root.prompt_keys)
+    stored.root.tallies.unlink()
+    write(stored, f"{LONG} too", "PARIS", "Rome")
+    assert stored.run(DAYS[1], KEEP) == 0
+    assert counts_of(stored)["dropped"] == {"near-duplicate prompt": 1, "duplicate after normalisation": 1}
+    assert stored.root.tallies.exists() and len([*stored.root.prompt_keys.glob("*/*.parquet")]) == 1
 
 
 @pytest.mark.long
@@ -67,17 +103,4 @@ def test_other_filters_apply_to_all_stored_rows(nightly):
     assert nightly.run(DAYS[0], KEEP, "refresh.dedup={normalize: false, near: null}") == 0
     nightly.write(["Rome"])
     assert nightly.run(DAYS[1], KEEP) == 0
-    assert nightly.root.record(nightly.root.latest).counts["dropped"] == {"duplicate after normalisation": 1}
-
-
-def test_stored_texts_are_those_of_the_records():
-    turns = ({"role": "system", "content": "Be brief."}, {"role": "user", "content": "Why?"})
-    rows = [
-        Prompt(prompt_id=str(number), prompt=prompt, messages=messages, target=None)
-        for number, (prompt, messages) in enumerate(
-            [(None, turns), ("So", ()), (None, turns), (None, turns[1:])]
-        )
-    ]
-    (batch,) = to_table(rows, Prompt).to_batches()
-    found = texts_of(batch.slice(1))
-    assert found == (["1", "2", "3"], [row.text for row in rows[1:]], ["So", "user: Why?", "user: Why?"])
+    assert counts_of(nightly)["dropped"] == {"duplicate after normalisation": 1}
