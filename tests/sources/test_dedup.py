@@ -105,7 +105,9 @@ def test_white_space_and_case_do_not_count() -> None:
 
 def test_only_stored_prompts_that_a_new_one_may_resemble_get_a_signature(monkeypatch):
     rng, signed, bands = random.Random(0), [], NearIndex.bands
-    monkeypatch.setattr(NearIndex, "bands", lambda index, text: signed.append(text) or bands(index, text))
+    monkeypatch.setattr(
+        NearIndex, "bands", lambda index, text, salt: signed.append(text) or bands(index, text, salt)
+    )
     *texts, other = [" ".join(f"{rng.getrandbits(32):x}" for _ in range(60)) for _ in range(21)]
     stored, new = list(map(prompt, texts)), [prompt(f"{texts[7]} please"), prompt(other)]
     with Deduplicator(DedupOptions()) as dedup:

@@ -83,11 +83,14 @@ _QAMR_GRPO = {
     "loss_type": "grpo",
     "mask_truncated_completions": True,
 }
+_SPIDER_GRPO = _QAMR_GRPO | {"num_prompts": 512, "num_points": 4, "learning_rate": 1e-5}
 TASKS = {
     task.name: task
     for task in (
         Task("qamr", _function("word_f1"), 20, grpo=_QAMR_GRPO),
-        Task("spider", _function("executes_to_gold"), 64, "spider/runs/sft/03-train/model"),
+        Task(
+            "spider", _function("executes_to_gold"), 64, "spider/runs/sft/03-train/model", grpo=_SPIDER_GRPO
+        ),
         Task("gsm8k", _function("ends_in_gold"), 256, LARGER_MODEL),
     )
 }
