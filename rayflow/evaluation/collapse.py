@@ -4,8 +4,8 @@ The report opens with a warning in either case:
 
 - The mean length fell below two thirds of the baseline's, with and without the baseline's repetitive responses.
 - The fraction of responses that are repetitive, copied from the prompt, off topic, or identical across prompts rose
-  by more than 15 percentage points. Each is checked separately. A quote from the prompt does not count as identical,
-  unless more than a tenth of the prompts get it.
+  by more than 15 percentage points. Each is checked separately. Unless more than a tenth of the prompts get it, a
+  response does not count as identical if it quotes the prompt, or names a rare word that all its prompts have.
 
 The report also names a phrase of four words that the prompts do not contain, if at least 10 responses have it and
 their fraction rose by more than 25 points. The numbers are under `collapse` in `summary.json`.
@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
+from itertools import chain
 from typing import Any
 
 import numpy as np
@@ -37,8 +38,8 @@ PHRASE_RISE = 0.25
 """How much the fraction of prompts whose response has one phrase may rise."""
 PHRASE_MIN_PROMPTS = 10
 """Fewer responses share a phrase by chance."""
-_MAX_QUOTING_FRACTION = 0.1
-"""Of the prompts. Words that more of them get as their response are an instruction's, and not a passage's."""
+_MAX_RELATED_FRACTION = 0.1
+"""Of the prompts. Words that more of them have, or get as their response, are an instruction's and not a subject's."""
 
 
 @dataclass(frozen=True)
@@ -61,7 +62,7 @@ class TextStats:
     Attributes:
         mean_words: their mean length.
         repetitive, copied, off_topic: fractions that fail this guard (see `Guards`).
-        duplicated: the fraction that the model also gave, word for word, to another prompt. See `_is_duplicate`.
+        duplicated: the fraction that the model also gave, word for word, to another prompt.
         mean_words_without_loops: the mean length of those that are not repetitive, or of all if there are none.
     """
 
@@ -221,11 +222,20 @@ def _text_stats(rows: Sequence[Responses], topic_column: str | None) -> TextStat
     repetitive, copied, off_topic = (
         float(np.mean([name in each for each in faults])) for name in (REPETITIVE, COPIED, OFF_TOPIC)
     )
-    duplicates = [
-        _is_duplicate(text, row, len(prompts_of[text.strip()]), len(rows))
-        for row in rows
-        for text in row.responses
-    ]
+    words_of = {row.prompt_id: set(split_words(row.text)) for row in rows}
+    frequencies, most = Counter(chain(*words_of.values())), _MAX_RELATED_FRACTION * len(rows)
+
+    def is_duplicate(text: str, row: Responses) -> bool:
+        """Several questions about one passage often have the same answer, and so do two wordings of one question."""
+        names = prompts_of[text.strip()]
+        if len(names) < 2 or len(names) > most:
+            return len(names) >= 2
+        words = split_words(text)
+        subject = set(words).intersection(*(words_of[name] for name in names))
+        is_quote = f" {' '.join(words)} " in f" {' '.join(split_words(row.text))} "
+        return not (is_quote or any(frequencies[word] <= most for word in subject))
+
+    duplicates = [is_duplicate(text, row) for row in rows for text in row.responses]
     return TextStats(
         mean_words=float(np.mean(lengths)),
         repetitive=repetitive,
@@ -234,13 +244,3 @@ def _text_stats(rows: Sequence[Responses], topic_column: str | None) -> TextStat
         duplicated=float(np.mean(duplicates)),
         mean_words_without_loops=float(np.mean(without_loops or lengths)),
     )
-
-
-def _is_duplicate(text: str, row: Responses, num_given: int, num_prompts: int) -> bool:
-    """A quote from the prompt is none: several questions about one passage often have the same answer."""
-    if num_given < 2:
-        return False
-    if num_given > _MAX_QUOTING_FRACTION * num_prompts:
-        return True
-    quote, prompt = (f" {' '.join(split_words(each))} " for each in (text, row.text))
-    return quote not in prompt

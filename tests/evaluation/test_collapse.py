@@ -81,3 +81,22 @@ def test_questions_about_one_passage_may_have_the_same_quote_as_their_answer(res
 
     result = collapse([(row(number, response), row(number, f"Answer {number}")) for number in range(60)])
     assert result.policy.duplicated == duplicated
+
+
+@pytest.mark.parametrize(
+    ("response", "duplicated"),
+    [("SELECT count(*) FROM {topic}", 0.0), ("SELECT count(*) FROM t{number}", 1.0), ("SELECT many", 1.0)],
+)
+def test_two_wordings_of_one_question_may_have_the_same_response(response, duplicated):
+    rows = [
+        Responses(
+            prompt_id=f"{number} {wording}",
+            prompt=f"{wording} table{number}?",
+            messages=(),
+            target=None,
+            responses=(response.format(topic=f"table{number}", number=number),),
+        )
+        for number in range(20)
+        for wording in ("How many rows has", "What is the size of")
+    ]
+    assert collapse([(row, row) for row in rows]).policy.duplicated == duplicated
