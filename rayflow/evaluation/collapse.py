@@ -5,7 +5,8 @@ The report opens with a warning in either case:
 - The mean length fell below two thirds of the baseline's, with and without the baseline's repetitive responses.
 - The fraction of responses that are repetitive, copied from the prompt, off topic, or identical across prompts rose
   by more than 15 percentage points. Each is checked separately. Unless more than a tenth of the prompts get it, a
-  response does not count as identical if it quotes the prompt, or names a rare word that all its prompts have.
+  response does not count as identical if it quotes the prompt. Under a reward of 0 or 1, it is enough that it names a
+  rare word which all its prompts have.
 
 The report also names a phrase of four words that the prompts do not contain, if at least 10 responses have it and
 their fraction rose by more than 25 points. The numbers are under `collapse` in `summary.json`.
@@ -22,6 +23,7 @@ from typing import Any
 import numpy as np
 
 from rayflow.core.formatting import fixed, percent
+from rayflow.core.outcomes import is_binary
 from rayflow.core.rows import Responses
 from rayflow.core.text import phrases, split_words
 from rayflow.rewards.guards import COPIED, OFF_TOPIC, REPETITIVE, Guards
@@ -224,6 +226,8 @@ def _text_stats(rows: Sequence[Responses], topic_column: str | None) -> TextStat
     )
     words_of = {row.prompt_id: set(split_words(row.text)) for row in rows}
     frequencies, most = Counter(chain(*words_of.values())), _MAX_RELATED_FRACTION * len(rows)
+    rewards = np.array([reward for row in rows for reward in getattr(row, "rewards", ())])
+    is_checked = bool(rewards.size) and is_binary(rewards)
 
     def is_duplicate(text: str, row: Responses) -> bool:
         """Several questions about one passage often have the same answer, and so do two wordings of one question."""
@@ -233,7 +237,7 @@ def _text_stats(rows: Sequence[Responses], topic_column: str | None) -> TextStat
         words = split_words(text)
         subject = set(words).intersection(*(words_of[name] for name in names))
         is_quote = f" {' '.join(words)} " in f" {' '.join(split_words(row.text))} "
-        return not (is_quote or any(frequencies[word] <= most for word in subject))
+        return not (is_quote or (is_checked and any(frequencies[word] <= most for word in subject)))
 
     duplicates = [is_duplicate(text, row) for row in rows for text in row.responses]
     return TextStats(

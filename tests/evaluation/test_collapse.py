@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import numpy as np
 import pytest
 
-from rayflow.core.rows import Responses
+from rayflow.core.rows import Responses, Scores
+from rayflow.core.schema import view
 from rayflow.evaluation.collapse import collapse
 
 TOPICS = ("rivers", "violins", "comets", "cheese")
@@ -84,19 +86,19 @@ def test_questions_about_one_passage_may_have_the_same_quote_as_their_answer(res
 
 
 @pytest.mark.parametrize(
-    ("response", "duplicated"),
-    [("SELECT count(*) FROM {topic}", 0.0), ("SELECT count(*) FROM t{number}", 1.0), ("SELECT many", 1.0)],
+    ("response", "reward", "duplicated"),
+    [
+        ("SELECT count(*) FROM table{number}", 1, 0.0),
+        ("SELECT count(*) FROM table{number}", 0.7, 1.0),
+        ("SELECT count(*) FROM other{number}", 1, 1.0),
+        ("SELECT many", 1, 1.0),
+    ],
 )
-def test_two_wordings_of_one_question_may_have_the_same_response(response, duplicated):
-    rows = [
-        Responses(
-            prompt_id=f"{number} {wording}",
-            prompt=f"{wording} table{number}?",
-            messages=(),
-            target=None,
-            responses=(response.format(topic=f"table{number}", number=number),),
-        )
-        for number in range(20)
-        for wording in ("How many rows has", "What is the size of")
-    ]
-    assert collapse([(row, row) for row in rows]).policy.duplicated == duplicated
+def test_two_wordings_of_one_question_may_have_the_same_right_answer(response, reward, duplicated):
+    def row(number, wording):
+        fields = {"prompt_id": f"{number} {wording}", "prompt": f"{wording} table{number}?", "target": None}
+        texts = (response.format(number=number),)
+        return view(Responses, Scores)(**fields, messages=(), responses=texts, rewards=np.array([reward]))
+
+    rows = [row(number, each) for number in range(20) for each in ("How many rows has", "How long is")]
+    assert collapse([(each, each) for each in rows]).policy.duplicated == duplicated
