@@ -14,8 +14,9 @@ Under an adaptive rate, the last round sets the next `target_kl`:
     harmful                                       x 0.25, which halves the rate
     beyond the drift limit                        x 0.5 or less; for the best round, at least x its scale squared
 
-The target rises above the configured one only while most candidates score below their prompt's best. Otherwise the
-model already gives the responses that it would learn, and a large step mostly breaks what was right.
+The target rises above the configured one only under `num: auto`, and only while most candidates score below their
+prompt's best. Otherwise the model already gives the responses that it would learn, and a large step mostly breaks what
+was right.
 
 Without a significant gain over the best model, the target does not rise above a quarter of any target that was too
 large. A named rate follows `tuning.next_tuning`, and never rises to a rate that has done harm. With `stay_close`, it
@@ -165,7 +166,7 @@ def next_round(config: RunConfig, history: History) -> Round:
         factor = max(tuning.rate_factor, last.scale) if last.is_best else tuning.rate_factor
         usual, is_compared = config.train.target_kl, last.best_reward is not None
         has_room = last.beaten is None or last.beaten > _MIN_BEATEN
-        highest = usual * (TARGET_GROWTH if is_compared and has_room else 1)
+        highest = usual * (TARGET_GROWTH if history.is_auto and is_compared and has_room else 1)
         target = next_target(last, factor, usual, highest)
         if factor >= 1:
             target = max(target, _raised_target(last, target, usual, highest, results.values()))

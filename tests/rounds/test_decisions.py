@@ -266,3 +266,9 @@ def test_the_trend_up_to_the_best_model_does_not_continue_a_job_that_only_does_h
     sampled = (Scores(rewards={"": 0.1 * i}, errors={"": 0.01}, num_prompts=1000) for i in range(4))
     gains = [scored(i + 1, sampled=each, is_best=True) for i, each in enumerate(sampled)]
     assert why_stop(AUTO, history_of(*gains, *[scored(0, **LOST)] * 7), "", "").reason == "no_gain"
+
+
+def test_a_fixed_number_of_rounds_keeps_the_configured_target():
+    history = history_of(Result(target_kl=USUAL, best_reward=0.0, is_best=True, beaten=0.9))
+    assert next_round(AUTO, history).target_kl == 4 * USUAL
+    assert next_round(AUTO, replace(history, is_auto=False)).target_kl == USUAL
