@@ -42,7 +42,7 @@ class Case:
     @property
     def is_constant(self) -> bool:
         """Whether the floor does the same work at both sizes."""
-        return self.prepare in (_round, _night)
+        return self.prepare in (_round, _night, _training_night)
 
 
 CASES: dict[str, Case] = {}
@@ -264,6 +264,22 @@ def _night(project: Project) -> Sides:
     config = project.file(project.night("night"))
     floor = partial(_plain_run, project.questions("night-2026-01-02.jsonl"))
     return partial(command, "refresh", config, "--date=2026-01-02"), floor
+
+
+@case("night-sft", 2_000, "refresh", "rayflow.refresh")
+def _training_night(project: Project) -> Sides:
+    """A night that imitates 50 new rows and a replay, and judges the model on the held-out tenth of all days."""
+    for day in ("01", "02"):
+        path = project.questions(f"sft-2026-01-{day}.jsonl", 50)
+    daily = {"train": {"path": path.replace("2026-01-02", "{date}")}, "evaluation_fraction": 0.1}
+    refresh = {"missing": "keep", "initial_data": project.questions(), "promote": {"max_held_out": 100}}
+    settings = {"name": "night-sft", "model": project.model, "prompts": daily, "source": "targets"}
+    settings |= {"sample": {"engine": "fake", "max_tokens": 8}, "reward": "exact", "refresh": refresh}
+    settings |= {"train": {"loss": "sft", "batch_size": 8}, "compute": {"runner": "local"}}
+    rayflow.refresh(settings, date="2026-01-01", quiet=True)
+    texts = [f"{row['question']}\n{row['answer']}" for row in plain.rows_of(path)]
+    ours = partial(rayflow.refresh, settings, date="2026-01-02", quiet=True)
+    return ours, partial(plain.train, project.model, texts)
 
 
 @case("table-export", 500, "table")

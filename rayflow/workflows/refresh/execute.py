@@ -208,7 +208,7 @@ class Refresh:
             for text in filter(None, (told, sentence(attempt.counts))):
                 inform(text)
             outcome = self._finish(attempt, base, lock)
-            if self.config.selects and self.config.refresh.missing == "keep":
+            if self.request.pools_held_out or (self.config.selects and self.config.refresh.missing == "keep"):
                 PromptKeys(self.config, self.table.head).update()
             self._clean()
             return outcome

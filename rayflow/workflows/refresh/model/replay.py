@@ -54,7 +54,7 @@ def ids_by_version(
         usable |= _has_target()
     if first_day is not None:
         usable &= pc.field("date") >= first_day
-    versions, ids = table.versions_by_attempt(), defaultdict(list)
+    versions, ids = table.versions_by_attempt(), defaultdict[int, list[str]](list)
     for batch in table.batches(version, ["prompt_id", "attempt"], usable):
         for attempt in batch["attempt"].unique():
             own = batch["prompt_id"].filter(pc.equal(batch["attempt"], attempt))

@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 
 from rayflow.config.refresh import RefreshConfig
 from rayflow.core.rows import Prompt
-from rayflow.sources.dedup import MAX_CANDIDATES, DuplicateKeys, exact_key
+from rayflow.sources.dedup import MAX_CANDIDATES, DedupOptions, DuplicateKeys, exact_key
 from rayflow.sources.read import boilerplate_of
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.files import replacing
@@ -36,7 +36,9 @@ class PromptKeys:
     def __init__(self, config: RefreshConfig, version: int) -> None:
         folder = RefreshFolder(config.root)
         self._root, self._table, self.version = folder.prompt_keys, PreferenceTable(folder.table), version
-        self._keys = DuplicateKeys(config.refresh.dedup, boilerplate_of(config.prompts.train))
+        # A table of answers or pairs is not deduplicated. It only keeps its prompts out of the held-out rows.
+        options = config.refresh.dedup if config.selects else DedupOptions(near=None)
+        self._keys = DuplicateKeys(options, boilerplate_of(config.prompts.train))
         self._folder = self._root / fingerprint(self._keys.identity())[:16]
 
     @cached_property
