@@ -81,10 +81,13 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     train, held_out, found = train[:border], held_out + train[border:], []
     with closing(Evaluator(task)) as evaluator:
         trials = _Trials(task, train, evaluator)
+        start = evaluator.rows(task.model, held_out)
         for settings in arguments.trials:
             with tempfile.TemporaryDirectory() as scratch:
                 models, figures = trials.trained(Trial(**settings), Path(scratch))
-                rows = {name: evaluator.rows(model, held_out) for name, model in models.items()}
+                rows = {"start": start} | {
+                    name: evaluator.rows(each, held_out) for name, each in models.items()
+                }
                 print(*rows["last"][:20], sep="\n")
                 scores = {name: np.mean([row["score"] for row in own]).round(3) for name, own in rows.items()}
                 figures |= {"drift": evaluator.drift(models["last"]), "scores": scores}
