@@ -9,9 +9,11 @@ from __future__ import annotations
 import secrets
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from functools import cached_property
 from itertools import islice
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
@@ -79,19 +81,21 @@ class PromptKeys:
     def _holders(self, keys: set[int]) -> dict[int, list[str]]:
         """By key, the first rows that have it. A long instruction gives some keys to a large part of the table."""
         found: dict[int, list[str]] = defaultdict(list)
-        for batch in self._batches("prompt_id", "keys"):
-            wanted = [key for key in keys if len(found.get(key, ())) < MAX_CANDIDATES]
-            own = batch["keys"].flatten()
-            is_wanted = pc.is_in(own, pa.array(wanted, pa.int64()))
-            ids = batch["prompt_id"].take(pc.list_parent_indices(batch["keys"]).filter(is_wanted))
-            for key, name in zip(own.filter(is_wanted).to_pylist(), ids.to_pylist(), strict=True):
-                if name in self.ids and len(found[key]) < MAX_CANDIDATES:
-                    found[key].append(name)
+        wanted, room = np.array(sorted(keys), np.int64), np.full(len(keys), MAX_CANDIDATES)
+        for batch in self._batches("prompt_id", "keys") if keys else ():
+            own = batch["keys"].flatten().to_numpy()
+            places = np.searchsorted(wanted, own).clip(max=len(wanted) - 1)
+            is_hit = (wanted[places] == own) & (room[places] > 0)
+            ids = batch["prompt_id"].take(pc.list_parent_indices(batch["keys"]).filter(is_hit))
+            for place, name in zip(places[is_hit].tolist(), ids.to_pylist(), strict=True):
+                if room[place] and name in self.ids:
+                    room[place] -= 1
+                    found[int(wanted[place])].append(name)
         return found
 
     def _batches(self, *columns: str) -> Iterator[pa.RecordBatch]:
         for path in self._files():
-            with path.open("rb") as file:
+            with path.open("rb") as file, suppress(pa.ArrowInvalid):  # its rows count as missing
                 yield from pq.ParquetFile(file).iter_batches(_GROUP_ROWS, columns=columns)
 
     def _files(self) -> list[Place]:

@@ -1,11 +1,12 @@
 """The tallies of a table's data files. A file never changes, so it is read once, and a version's numbers are a sum.
 
-`tallies.parquet` is a cache: what is missing is computed again.
+`tallies.parquet` is a cache: what is missing or damaged is computed again.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from itertools import groupby
 
@@ -54,7 +55,8 @@ class Tallies:
             pq.write_table(pa.Table.from_pylist(rows), pending)
 
     def _read(self) -> Iterator[FileRows]:
-        with self._path.open("rb") as file:
+        rows = []
+        with self._path.open("rb") as file, suppress(pa.ArrowInvalid):
             rows = pq.ParquetFile(file).read().to_pylist()
         for row in rows:
             yield FileRows(

@@ -1,8 +1,9 @@
 """A night reads only the stored rows that its data concerns, and decides as if it had read all."""
 
 import json
-import shutil
+from pathlib import Path
 
+import pyarrow.parquet as pq
 import pytest
 
 from rayflow.workflows.refresh.table import changes
@@ -88,13 +89,16 @@ def test_the_night_after_a_held_back_version_decides_the_same(stored, tmp_path, 
 
 
 @pytest.mark.long
-def test_a_table_without_its_caches_finds_the_duplicates_and_makes_them_again(stored):
-    shutil.rmtree(stored.root.prompt_keys)
-    stored.root.tallies.unlink()
+@pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("cut")], ids=["gone", "cut"])
+def test_a_table_without_its_caches_finds_the_duplicates_and_makes_them_again(stored, damage):
+    for path in (stored.root.tallies, *stored.root.prompt_keys.glob("*/*.parquet")):
+        damage(path)
     write(stored, f"{LONG} too", "PARIS", "Rome")
     assert stored.run(DAYS[1], KEEP) == 0
     assert counts_of(stored)["dropped"] == {"near-duplicate prompt": 1, "duplicate after normalisation": 1}
-    assert stored.root.tallies.exists() and len([*stored.root.prompt_keys.glob("*/*.parquet")]) == 1
+    assert stored.root.record(stored.root.latest).measures["whole"]["rows"] == 23
+    assert len(pq.read_table(stored.root.tallies)) == 2
+    assert len(pq.read_table(max(stored.root.prompt_keys.glob("*/*.parquet")))) == 23
 
 
 @pytest.mark.long
