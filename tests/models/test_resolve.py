@@ -93,6 +93,15 @@ def test_what_looks_like_a_path_must_exist(model: str) -> None:
         check_model_folder(model)
 
 
+def test_a_missing_run_is_not_taken_for_a_hub_id_that_is_out_of_reach(tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(model_folder, "fetch_config", lambda model: None)
+    check_model_folder("runs/nothing")
+    (tmp_path / "runs").mkdir()
+    with pytest.raises(ModelError, match="'runs' has no model 'nothing'"):
+        check_model_folder("runs/nothing")
+
+
 def test_a_file_is_not_a_folder(folder: Path) -> None:
     with pytest.raises(ModelError, match="is a file"):
         check_model_folder(str(folder / "config.json"))

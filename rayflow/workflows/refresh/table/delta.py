@@ -398,7 +398,8 @@ def _scan(
     elif wanted := set(ids):
         columns = list({*names, "prompt_id"})
         for batch in _row_groups_with(data, wanted).to_batches(columns=columns, **settings):
-            yield batch.select(names).filter([key in wanted for key in batch["prompt_id"].to_pylist()])
+            is_wanted = [key in wanted for key in batch["prompt_id"].to_pylist()]
+            yield batch.select(names).filter(pa.array(is_wanted, pa.bool_()))
 
 
 def _row_groups_with(data: Any, ids: set[str]) -> Any:
@@ -409,7 +410,7 @@ def _row_groups_with(data: Any, ids: set[str]) -> Any:
         batches, (file, *_) = zip(*parts, strict=True)
         if not ids.isdisjoint(own := pa.Table.from_batches(batches)[0].to_pylist()):
             rows = iter(own)
-            groups = [each.id for each in file.row_groups if ids.intersection(islice(rows, each.num_rows))]
+            groups = [each.id for each in file.row_groups if ids & set(islice(rows, each.num_rows))]
             files.append(file.subset(row_group_ids=groups))
     return _of_files(data, files)
 

@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 from rayflow.config.refresh import RetentionOptions
@@ -97,6 +98,21 @@ def test_files_are_bounded_and_those_without_a_change_are_not_touched(
     assert sorted(held(table)) == sorted([*ids[1:], "new"])
     after = {path: path.stat().st_mtime_ns for path in table.folder.rglob("*.parquet")}
     assert before.items() <= after.items() and len(after) == len(before) + 2
+
+
+@pytest.mark.parametrize("numbers", [[], [0], [3, 4, 5, 49], range(50), [7, 99]])
+def test_rows_are_found_by_their_ids_in_any_row_group(table, monkeypatch, numbers) -> None:
+    monkeypatch.setattr(table_module, "GROUP_ROWS", 4)
+    monkeypatch.setattr(table_module, "FILE_ROWS", 16)
+    shards = [rows([f"p{i}" for i in range(first, first + 5)], "2026-11-01-1") for first in range(0, 50, 5)]
+    version, wanted = table.replace([], shards, "2026-11-01-1"), [f"p{i}" for i in numbers]
+
+    def found(where=None):
+        batches = table.batches(version, ["prompt_id", "rewards"], where, wanted)
+        return sorted(key for batch in batches for key in batch["prompt_id"].to_pylist())
+
+    assert found() == sorted(set(wanted) - {"p99"})
+    assert found(pc.list_value_length(pc.field("rewards")) > 2) == []
 
 
 def test_a_reader_of_a_version_does_not_notice_the_next_one(table: PreferenceTable) -> None:
