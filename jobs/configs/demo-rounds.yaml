@@ -1,4 +1,4 @@
-# Rounds of RSO on a laptop: a 135M-parameter model learns to rewrite a text as one sentence without losing a fact.
+# The recipe on a laptop: a 135M-parameter model learns to rewrite a text as one sentence without losing a fact.
 # A reward model trains it, and an independent check evaluates it. For a cluster, change `compute` and the models.
 name: quickstart
 seed: 1
@@ -16,7 +16,7 @@ prompts:
 chat: {system: "You are an assistant for text re-writing. Rewrite the input text as one concise sentence that preserves all its facts."}
 
 # Each round samples from the model so far, and trains it once. `num: auto` goes on until the gain ends.
-rounds: {num: 4, prompts_per_round: 40}
+rounds: {num: 3, prompts_per_round: 40}
 
 sample:
   num_candidates: 12
@@ -40,8 +40,8 @@ reward:
     - {name: new_words, weight: -0.1, reward: {kind: function, function: "rayflow.rewards.additions:num_new_words", in_process: true}}
     - {name: new_name, weight: -0.6, reward: {kind: function, function: "rayflow.rewards.additions:has_new_name", in_process: true}}
 
-# Statistical rejection sampling accepts 8 of the 12. `auto` suits any reward scale.
-select: {kind: rejection, beta: auto, num_accepted: 8}
+# The best of all 12 is paired with the worst. Rejection sampling would drop the responses that run on until they are
+# truncated, and the model would never learn to avoid them.
 pair: best_worst
 reference: {source: sampler}    # the engine has computed these log-probabilities already
 
