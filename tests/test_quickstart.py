@@ -157,7 +157,7 @@ def test_the_held_out_facts_share_no_name_or_value_with_the_training_facts(scrip
 
 def test_the_first_demo_is_rso_and_the_verifiers_has_its_own_directory(tmp_path):
     first, other = (quickstart_config([f"runs_dir={tmp_path}"], verifier) for verifier in (False, True))
-    assert (first.name, first.rounds.num, first.select.kind) == ("quickstart", 4, "rejection")
+    assert (first.name, first.rounds.num, first.select.kind) == ("quickstart", 3, "rejection")
     assert first.compute.resident_workers is False and first.reward.members[0].reward.kind == "classifier"
     assert (other.name, other.reward.kind) == ("quickstart-verifier", "constraints")
     first.root.mkdir()

@@ -1,4 +1,4 @@
-# The recipe on a laptop: a 135M-parameter model learns to rewrite a text as one sentence without losing a fact.
+# Rounds of RSO on a laptop: a 135M-parameter model learns to rewrite a text as one sentence without losing a fact.
 # A reward model trains it, and an independent check evaluates it. For a cluster, change `compute` and the models.
 name: quickstart
 seed: 1
@@ -40,8 +40,9 @@ reward:
     - {name: new_words, weight: -0.1, reward: {kind: function, function: "rayflow.rewards.additions:num_new_words", in_process: true}}
     - {name: new_name, weight: -0.6, reward: {kind: function, function: "rayflow.rewards.additions:has_new_name", in_process: true}}
 
-# The best of all 12 is paired with the worst. Rejection sampling would drop the responses that run on until they are
-# truncated, and the model would never learn to avoid them.
+# Statistical rejection sampling accepts 10 of the 12. Beta is in reward units, and mild: a low one drops all responses
+# that run on until they are truncated, so that none is ever rejected in a pair, and the model learns to run on.
+select: {kind: rejection, beta: 8, num_accepted: 10}
 pair: best_worst
 reference: {source: sampler}    # the engine has computed these log-probabilities already
 
