@@ -40,14 +40,15 @@ reward:
     - {name: new_words, weight: -0.1, reward: {kind: function, function: "rayflow.rewards.additions:num_new_words", in_process: true}}
     - {name: new_name, weight: -0.6, reward: {kind: function, function: "rayflow.rewards.additions:has_new_name", in_process: true}}
 
-# Statistical rejection sampling accepts 10 of the 12. Beta is in reward units, and mild: a low one drops all responses
-# that run on until they are truncated, so that none is ever rejected in a pair, and the model learns to run on.
-select: {kind: rejection, beta: 8, num_accepted: 10}
+# Statistical rejection sampling accepts 8 of the 12. `auto` suits any reward scale.
+select: {kind: rejection, beta: auto, num_accepted: 8}
 pair: best_worst
 reference: {source: sampler}    # the engine has computed these log-probabilities already
 
 train:
-  loss: {kind: margin_dpo_nll}    # DPO with an NLL term, on the half of the prompts with the largest reward margins
+  # DPO with an NLL term, on the half of the prompts with the largest reward margins. From so few pairs, DPO mostly
+  # learns a length, and overshoots it. The NLL's weight makes the best responses count more.
+  loss: {kind: margin_dpo_nll, nll_weight: 6}
   batch_size: 4                   # prompts per optimizer step
   learning_rate: 2.0e-5
   stay_close: 1                   # a KL term on ordinary prompts, so that the model gets no worse elsewhere
