@@ -116,8 +116,16 @@ def _is_english(text: str) -> bool:
 def _occurrences(keyword: str, text: str) -> int:
     """How often a word or phrase stands in a text as a whole, in any case."""
     before, after = (each.isalnum() and not is_unspaced(each) for each in (keyword[0], keyword[-1]))
-    pattern = f"(?<!{_IN_WORD})" * before + re.escape(keyword) + f"(?!{_IN_WORD})" * after
-    return len(re.findall(pattern, text, re.IGNORECASE))
+    # As part of each keyword's pattern, the large class of word characters would take 10 ms to compile.
+    pattern, in_word = re.compile(re.escape(keyword), re.IGNORECASE), re.compile(_IN_WORD, re.IGNORECASE)
+    number = place = 0
+    while found := pattern.search(text, place):
+        start, end = found.span()
+        is_part = (before and start and in_word.match(text, start - 1)) or (
+            after and in_word.match(text, end)
+        )
+        number, place = (number, start + 1) if is_part else (number + 1, end)
+    return number
 
 
 def _between(text: str, divider: str) -> list[str] | None:
