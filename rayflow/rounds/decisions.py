@@ -53,7 +53,7 @@ _TOO_LARGE = (LOSSES - {Rule.ORIGINAL_LOSS}) | {DIVERGED, "max_drift"}
 """These failures show that a step was too large. A `lasting_fall` does not, since it need not be significant."""
 _MIN_BEATEN = 0.5
 _TREND_ROUNDS, _TREND_PROMPTS = 3, 1000
-_TREND_MARGIN = 1.0
+_TREND_MARGIN = 0.7
 """Standard errors by which the candidates' reward must rise."""
 _EMPTY_ROUNDS = 2
 """With `prompts_per_round`, one round's prompts may lack a signal that the next round's have."""
