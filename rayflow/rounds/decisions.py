@@ -52,6 +52,7 @@ _MAX_RETRIES = 3
 _TOO_LARGE = (LOSSES - {Rule.ORIGINAL_LOSS}) | {DIVERGED, "max_drift"}
 """These failures show that a step was too large. A `lasting_fall` does not, since it need not be significant."""
 _MIN_BEATEN = 0.5
+"""The target may rise above the configured one only while `Result.beaten` is higher than this."""
 _TREND_ROUNDS, _TREND_PROMPTS = 3, 1000
 _TREND_MARGIN = 0.7
 """Standard errors by which the candidates' reward must rise."""

@@ -121,10 +121,12 @@ def _occurrences(keyword: str, text: str) -> int:
     number = place = 0
     while found := pattern.search(text, place):
         start, end = found.span()
-        is_part = (before and start and in_word.match(text, start - 1)) or (
-            after and in_word.match(text, end)
-        )
-        number, place = (number, start + 1) if is_part else (number + 1, end)
+        joins_previous = before and start > 0 and in_word.match(text, start - 1)
+        joins_next = after and in_word.match(text, end)
+        if joins_previous or joins_next:
+            place = start + 1
+        else:
+            number, place = number + 1, end
     return number
 
 
