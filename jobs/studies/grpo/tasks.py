@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import gzip
+import itertools
 import json
 import math
+import random
 import re
 import sqlite3
 import sys
@@ -15,10 +17,11 @@ from pathlib import Path
 from typing import Any
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-LARGER_MODEL = "HuggingFaceTB/SmolLM2-360M-Instruct"
 SPLITS = ("train", "validation", "test")
 NUM_SFT_ROWS = 150
 _SQL_STEPS = 10**7
+_BUYERS = ("A school", "A club", "A hotel", "An office", "A library", "A hospital", "A museum", "A farm")
+_GOODS = ("pens", "cups", "books", "hats", "lamps", "chairs", "towels", "plants", "clocks", "brushes", "maps")
 
 
 def word_f1(response: str, gold: str) -> float:
@@ -84,6 +87,7 @@ _QAMR_GRPO = {
     "mask_truncated_completions": True,
 }
 _SPIDER_GRPO = _QAMR_GRPO | {"num_prompts": 512, "num_points": 4, "learning_rate": 1e-5}
+_BILLS_GRPO = _SPIDER_GRPO | {"num_prompts": 256, "timed_every": 32}
 TASKS = {
     task.name: task
     for task in (
@@ -91,7 +95,7 @@ TASKS = {
         Task(
             "spider", _function("executes_to_gold"), 64, "spider/runs/sft/03-train/model", grpo=_SPIDER_GRPO
         ),
-        Task("gsm8k", _function("ends_in_gold"), 256, LARGER_MODEL),
+        Task("bills", _function("ends_in_gold"), 256, grpo=_BILLS_GRPO),
     )
 }
 
@@ -126,24 +130,27 @@ def _spider(data: Path, directory: Path) -> dict[str, list[dict[str, Any]]]:
     }
 
 
-def _gsm8k(data: Path) -> dict[str, list[dict[str, Any]]]:
-    """The problems whose solution has two steps. On longer ones, so small a model is hardly ever right."""
-    train, test = (
-        [
-            _asked(row["question"], gold=row["answer"].split()[-1].replace(",", ""))
-            for row in _read(data / f"benchmarks/gsm8k-{split}")
-            if row["answer"].count("\n") == 2
-        ]
-        for split in ("train", "test")
-    )
-    return {"train": train[300:], "validation": train[:300], "test": test}
+def _bills() -> dict[str, list[dict[str, Any]]]:
+    """Word problems with two products and a sum. No two have the same counts and prices.
+
+    They stand for GSM8K, where this model is right in only 2% of its samples even for problems of two steps.
+    """
+    rng, rows = random.Random(0), []
+    purchases = itertools.product(range(2, 10), repeat=2)
+    for pair in itertools.combinations(purchases, 2):
+        parts = zip(rng.sample(pair, 2), rng.sample(_GOODS, 2), strict=True)
+        bought = " and ".join(f"{count} {goods} for ${price} each" for (count, price), goods in parts)
+        question = f"{rng.choice(_BUYERS)} buys {bought}. How much does it pay in total? Think step by step."
+        rows.append(_asked(question, gold=str(sum(map(math.prod, pair)))))
+    rng.shuffle(rows)
+    return {"test": rows[:300], "validation": rows[300:400], "train": rows[400:]}
 
 
 def _splits(data: Path, task: str, directory: Path) -> dict[str, list[dict[str, Any]]]:
     if task == "spider":
         return _spider(data, directory)
-    if task == "gsm8k":
-        return _gsm8k(data)
+    if task == "bills":
+        return _bills()
     rows = {split: _read(data / f"rewards/{task}-{split}") for split in SPLITS}
     return {split: [_asked(row["prompt"], gold=row["target"]) for row in own] for split, own in rows.items()}
 
