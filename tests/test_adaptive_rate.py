@@ -63,7 +63,8 @@ def settings(tmp_path, tiny_model):
 
 @pytest.mark.long
 def test_the_target_follows_the_rounds_and_the_stored_job_computes_nothing_again(settings):
-    run = rayflow.run(settings, {"rounds.patience": 1}, quiet=True)
+    # With so many candidates, most are below their prompt's best, which lets the target rise.
+    run = rayflow.run(settings, {"rounds.patience": 1, "sample.num_candidates": 16}, quiet=True)
     results = [each["result"] for each in run.summary["rounds"]]
     assert [each["target_kl"] for each in results] == [0.01, 0.04, 0.01, 0.01]
     assert [round(each["sampled"]["rewards"][""]) for each in results] == [0, 1, 1, 1]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from rayflow.core.options import Options
@@ -49,23 +50,54 @@ class AnswerFormat(Options):
         return None if self.labels is None or all(each in self.labels for each in items) else UNKNOWN_LABEL
 
 
-def answer_format(answers: Iterable[str], separator: str | None = None) -> AnswerFormat:
-    """The format that all trained answers have. It stops reading once they are known to have none."""
-    types, parts, total = set[Any](), Counter[str](), 0
-    for text in map(str.strip, answers):
-        value, total = _parsed(text), total + 1
-        types.add(_json_type(value))
-        if len(parts) <= MAX_LABELS:
-            parts.update(set(map(str, value) if _json_type(value) else _items(text, separator)))
-        if len(types) > 1 or (None in types and len(parts) > MAX_LABELS):
+@dataclass
+class AnswerCounts:
+    """What decides the format of some answers. The counts of several sets of answers add up.
+
+    Attributes:
+        types: "object", "array", or "" for an answer that is not JSON.
+        parts: how many answers have each label, item or key. Counting ends above `MAX_LABELS` of them.
+    """
+
+    types: set[str] = field(default_factory=set)
+    parts: Counter[str] = field(default_factory=Counter)
+    total: int = 0
+
+    @classmethod
+    def of(cls, answers: Iterable[str], separator: str | None = None) -> AnswerCounts:
+        """It stops reading once the answers are known to have no format."""
+        counts = cls()
+        for text in map(str.strip, answers):
+            kind = _json_type(value := _parsed(text))
+            counts.add([kind], set(map(str, value) if kind else _items(text, separator)), 1)
+            if counts.is_free_text:
+                break
+        return counts
+
+    def add(self, types: Iterable[str], parts: Iterable[str], total: int) -> None:
+        """Count `total` more answers. `parts` may be a mapping to their counts."""
+        self.types.update(types)
+        self.total += total
+        if len(self.parts) <= MAX_LABELS:
+            self.parts.update(parts)
+
+    @property
+    def is_free_text(self) -> bool:
+        """Further answers cannot change this."""
+        return len(self.types) > 1 or ("" in self.types and len(self.parts) > MAX_LABELS)
+
+    def format(self, separator: str | None = None) -> AnswerFormat:
+        """The format that all the answers have."""
+        if self.is_free_text:
             return AnswerFormat()
-    names = tuple(sorted(parts))
-    if types == {"object"}:
-        required = tuple(name for name in names if parts[name] == total)
-        keys = names if len(names) <= min(MAX_LABELS, parts.total() / 3) else None
-        return AnswerFormat(json_type="object", known_keys=keys, required_keys=required)
-    labels = names if is_closed(len(names), total) else None
-    return AnswerFormat(labels=labels, separator=separator, json_type=next(iter(types), None))
+        names = tuple(sorted(self.parts))
+        if self.types == {"object"}:
+            required = tuple(name for name in names if self.parts[name] == self.total)
+            keys = names if len(names) <= min(MAX_LABELS, self.parts.total() / 3) else None
+            return AnswerFormat(json_type="object", known_keys=keys, required_keys=required)
+        labels = names if is_closed(len(names), self.total) else None
+        json_type: Literal["array"] | None = "array" if "array" in self.types else None
+        return AnswerFormat(labels=labels, separator=separator, json_type=json_type)
 
 
 def _items(text: str, separator: str | None) -> list[str]:
@@ -79,5 +111,5 @@ def _parsed(text: str) -> Any:
         return None
 
 
-def _json_type(value: Any) -> str | None:
-    return "object" if isinstance(value, dict) else "array" if isinstance(value, list) else None
+def _json_type(value: Any) -> str:
+    return "object" if isinstance(value, dict) else "array" if isinstance(value, list) else ""

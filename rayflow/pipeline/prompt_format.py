@@ -18,7 +18,7 @@ from rayflow.config import RunConfig
 from rayflow.core.options import build
 from rayflow.core.registry import FAMILIES
 from rayflow.core.rows import Prompt
-from rayflow.evaluation.answer_format import AnswerFormat, answer_format
+from rayflow.evaluation.answer_format import AnswerCounts
 from rayflow.evaluation.constant import gold_text
 from rayflow.models.chat.tool_use import tool_use_of
 from rayflow.pipeline.plan import Plan
@@ -53,8 +53,10 @@ def first_prompts(plan: Plan, number: int = _SAMPLE) -> list[Prompt]:
     return list(islice(all_prompts(plan), number))
 
 
-def prompt_format(config: RunConfig, prompts: Iterable[Prompt]) -> dict[str, Any]:
-    """For a model that was trained on these prompts of `config.prompts.train`."""
+def prompt_format(
+    config: RunConfig, prompts: Iterable[Prompt], counts: AnswerCounts | None = None
+) -> dict[str, Any]:
+    """For a model that was trained on these prompts of `config.prompts.train`. Given their `counts`, few are read."""
     prompts = iter(prompts)
     first = list(islice(prompts, _SAMPLE))
     systems = {_system_of(row) or config.chat.system for row in first}
@@ -66,7 +68,8 @@ def prompt_format(config: RunConfig, prompts: Iterable[Prompt]) -> dict[str, Any
     if is_default and config.source != "sampled" and not config.prompts.evaluation:
         del sample["max_tokens"]  # it has never limited a response
     environment = config.environment
-    expect = _answer_format(config, chain(first, prompts)).model_dump(mode="json")
+    counts = counts or answer_counts(config, chain(first, prompts))
+    expect = counts.format(_separator(config)).model_dump(mode="json")
     return {
         "prompts": _source_format(config, first, len(systems) > 1),
         "chat": chat,
@@ -114,13 +117,17 @@ def _system_of(row: Prompt) -> str | None:
     return row.messages[0]["content"] if row.messages and row.messages[0]["role"] == "system" else None
 
 
-def _answer_format(config: RunConfig, prompts: Iterable[Prompt]) -> AnswerFormat:
+def answer_counts(config: RunConfig, prompts: Iterable[Prompt]) -> AnswerCounts:
+    """Of the right answers that the model learns to repeat. They depend only on `config.source` and the reward."""
     reward = config.reward
-    separator = reward.separator if isinstance(reward, ExactVerifier.Config) else None
     if config.source == "targets":
-        return answer_format(filter(None, (row.target for row in prompts)), separator)
+        return AnswerCounts.of(filter(None, (row.target for row in prompts)), _separator(config))
     is_exact = isinstance(reward, ExactVerifier.Config) and reward.extraction == "whole"
     if reward is None or not (is_exact or isinstance(reward, JsonFieldsVerifier.Config)):
-        return AnswerFormat()
+        return AnswerCounts()
     verifier = build("reward", reward)
-    return answer_format(filter(None, (gold_text(row, verifier) for row in prompts)), separator)
+    return AnswerCounts.of(filter(None, (gold_text(row, verifier) for row in prompts)), _separator(config))
+
+
+def _separator(config: RunConfig) -> str | None:
+    return config.reward.separator if isinstance(config.reward, ExactVerifier.Config) else None

@@ -41,8 +41,11 @@ from rayflow.training.tuning import TARGET_GROWTH, next_target, next_tuning
 
 _MIN_GAIN = 0.02
 """Of the gain so far. Without it, a reward that creeps up by rounding errors would never end the job."""
-_FALL_CONFIDENCE = 0.999
-"""A second opinion is compared with its highest value in every round. At 95%, chance would end most long jobs."""
+_FALL_CONFIDENCE = 0.9995
+"""A second opinion is compared with its highest value in every round. At 95%, chance would end most long jobs.
+
+It cannot be much higher, because `sign_flip_p` is at least 0.0001 for few prompts.
+"""
 _OPINION_MARGIN = 1.5
 """Standard errors by which the best model's first second opinion may be below its highest value."""
 _FALL_MARGIN, _FALL_ROUNDS = 1.5, 3
@@ -138,12 +141,19 @@ def peak_of(history: History, opinion: str) -> int:
 
 
 def next_start(history: History) -> int:
-    """The last round, unless it did harm: a slow round is no reason to discard what it has learned."""
+    """The last round, unless it did harm: a slow round is no reason to discard what it has learned.
+
+    After harm it is the best round. But if that round continued the starting model without a significant gain, its step
+    may have done the same harm unseen. Beginning again costs one round.
+    """
     trained = [number for number, result in history.results.items() if result.untrained in ("", DIVERGED)]
     if not trained:
         return START
-    last = trained[-1]
-    return last if history.continues_harm or history.results[last].is_continued else history.best
+    last, best = trained[-1], history.best
+    if history.continues_harm or history.results[last].is_continued:
+        return last
+    is_first = best != START and history.rounds[best - 1].start == START and not history.is_warm_up(best)
+    return START if history.is_auto and is_first and not history.results[best].beats_start else best
 
 
 def next_round(config: RunConfig, history: History) -> Round:

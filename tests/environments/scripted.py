@@ -39,10 +39,12 @@ class Scripted:
 
     def setup(self, model):
         self.tokenizer = read_tokenizer(model)
+        if (
+            self.options.pid_file
+        ):  # only here: a tool that read the file while it is rewritten would find it empty
+            Path(self.options.pid_file).write_text(str(os.getpid()))
 
     async def generate(self, prompt_token_ids, sampling, seed):
-        if self.options.pid_file:
-            Path(self.options.pid_file).write_text(str(os.getpid()))
         asked, *said = self.tokenizer.decode(prompt_token_ids).split(OPENING)
         texts = self.turns(asked, said, sampling.num_candidates)
         whole = [

@@ -44,8 +44,9 @@ def act(how: str) -> str:
         while len(os.listdir(rest)) < 2:
             time.sleep(0.01)
     if verb == "kill" and not Path(rest, "killed").exists() and Path(rest, "worker").exists():
-        Path(rest, "killed").touch()
-        os.kill(int(Path(rest, "worker").read_text()), signal.SIGKILL)
+        pid = Path(rest, "worker").read_text()
+        Path(rest, "killed").write_text(pid)
+        os.kill(int(pid), signal.SIGKILL)
     CALLS.append(how)
     results = {"flood": "x" * 10**7, "count": str(len(CALLS)), "secret": os.environ.get("TOOL_API_KEY")}
     return results.get(verb) or rest

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from rayflow.evaluation.answer_format import EMPTY, OTHER_JSON, UNKNOWN_LABEL, answer_format
+from rayflow.evaluation.answer_format import EMPTY, OTHER_JSON, UNKNOWN_LABEL, AnswerCounts
 from rayflow.evaluation.confidence import Kept, confidence_curve
 
 
@@ -22,8 +22,13 @@ from rayflow.evaluation.confidence import Kept, confidence_curve
     ],
 )
 def test_the_trained_answers_decide_what_is_valid(answers, separator, faults):
-    found = answer_format(answers, separator)
+    found = AnswerCounts.of(answers, separator).format(separator)
     assert {text: found.fault_of(text) for text in faults} == faults and not any(map(found.fault_of, answers))
+    total = AnswerCounts()
+    for part in (answers[:1], answers[1:4], answers[4:]):
+        counts = AnswerCounts.of(part, separator)
+        total.add(counts.types, counts.parts, counts.total)
+    assert total.format(separator) == found
 
 
 def test_equal_confidences_are_kept_together():

@@ -118,7 +118,8 @@ def moved(drift, **more):
 )
 def test_the_next_round_follows_from_the_last_one(last, start, auto_rate, fixed_rate):
     for is_auto, rate in ((True, auto_rate), (False, fixed_rate)):
-        round_ = next_round(NAMED, history_of(moved(0.01, is_best=True), last, is_auto=is_auto))
+        first = moved(0.01, is_best=True, beats_start=True)
+        round_ = next_round(NAMED, history_of(first, last, is_auto=is_auto))
         assert (round_.number, round_.start, round_.learning_rate) == (3, start, rate)
 
 
@@ -208,6 +209,12 @@ def test_harmless_rounds_raise_a_lowered_target_but_not_to_one_that_was_clearly_
 def test_a_gain_over_the_start_does_not_bring_back_a_target_that_did_harm():
     results = [Result(target_kl=4 * USUAL, **LOST), Result(target_kl=USUAL, best_reward=0.0, **GAINING)]
     assert next_round(AUTO, history_of(*results)).target_kl == USUAL
+
+
+@pytest.mark.parametrize(("beats_start", "start"), [(True, 1), (False, START)])
+def test_after_harm_a_first_round_is_continued_only_if_its_gain_was_significant(beats_start, start):
+    results = Result(target_kl=USUAL, is_best=True, beats_start=beats_start), Result(target_kl=USUAL, **LOST)
+    assert next_round(AUTO, history_of(*results)).start == start
 
 
 def scored(reward, **more):

@@ -170,6 +170,7 @@ def erase_copies(folder: RefreshFolder, found: Matches) -> list[int]:
             _erase_run(training_run(folder, version))
     delete(folder.root / "exports")
     delete(folder.prompt_keys)
+    delete(folder.summaries)
     for pool in folder.held_out.glob("version-*"):
         if int(pool.name.removeprefix("version-")) >= found.first_version:
             delete(pool)

@@ -13,7 +13,7 @@
       days/2026-11-20.json       exists once that day is done; says which version it has; .prompts lists its rows
       held-out/                  each day's held-out rows, and the pool that each model was evaluated on
       prompt-keys/               hashes of the stored prompts, to find duplicates (see `prompt_keys`)
-      tallies.parquet            the sums of each data file, for the gate (see `tallies`)
+      summaries/                 what nights know of each data file and held-out file (see `summaries`)
       rewards/                   the checks of the reward, and retrained rewards (see `reward.serving`)
       deleted.txt                the hashes of deleted prompts, which no file brings back
       .lock                      who changes the table
@@ -111,7 +111,7 @@ class RefreshFolder:
         self.trained = self.root / "trained"
         self.held_out = self.root / "held-out"
         self.prompt_keys = self.root / "prompt-keys"
-        self.tallies = self.root / "tallies.parquet"
+        self.summaries = self.root / "summaries"
         self.rewards = self.root / "rewards"
         self._promotions: dict[int, dict[str, Any]] = {}  # a promotion's file never changes
 

@@ -6,8 +6,9 @@ Row in: what `line` wrote. Row out: `Example`, with responses only where the dat
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from itertools import compress
 from typing import Any
 
 import numpy as np
@@ -27,11 +28,11 @@ def line(prompt: Prompt) -> str:
     return json.dumps(row, ensure_ascii=False) + "\n"
 
 
-def read_back(path: Place) -> Iterator[Prompt]:
-    """The prompts of a file of such lines."""
+def read_back(path: Place, is_wanted: Iterable[bool] | None = None) -> Iterator[Prompt]:
+    """The prompts of a file of such lines. `is_wanted` has a value for each line."""
     layout = Todo(Todo.Config())
     with path.open(encoding="utf-8") as lines:
-        for row in map(json.loads, lines):
+        for row in map(json.loads, lines if is_wanted is None else compress(lines, is_wanted)):
             yield replace(layout.example(row), metadata=row.get("metadata", ""))
 
 

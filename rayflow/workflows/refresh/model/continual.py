@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import date, timedelta
+from itertools import chain
 from typing import Any
 
 from rayflow.config.refresh import INITIAL_DAY, RefreshConfig
@@ -76,8 +77,8 @@ def plan_training(
     is_removed = folder.record(version).removed is not None  # an old day can be refreshed again
     table, has_warm_up = PreferenceTable(folder.table), config.rounds.warm_up is not None
     ids = {} if is_removed else ids_by_version(table, version, needs_pairs, first_day, has_warm_up)
-    usable = frozenset(key for keys in ids.values() for key in keys)
-    rows = TrainingRows(usable if first_day else None, tuple(sorted(ids)), len(usable))
+    window = frozenset(chain(*ids.values())) if first_day else None
+    rows = TrainingRows(window, tuple(sorted(ids)), sum(map(len, ids.values())))
     plan = TrainingPlan(config, rows, fingerprint({"train": config.train.identity(), "model": config.model}))
     if options is None or promote is None or pointer is None:
         return _with_due_warm_up(plan, table, version, ids)
@@ -125,6 +126,8 @@ def _with_initial_version(ids: dict[int, list[str]], folder: RefreshFolder) -> d
         set(folder.day_ids(INITIAL_DAY) or ()),
         folder.day_record(INITIAL_DAY).get("first_version", 0),
     )
+    if not initial:
+        return ids
     moved: dict[int, list[str]] = {}
     for version, keys in ids.items():
         for key in keys:

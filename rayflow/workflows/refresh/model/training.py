@@ -44,6 +44,7 @@ from rayflow.workflows.refresh.model.gate import failed_checks, judge_model, sto
 from rayflow.workflows.refresh.model.serving import INITIAL, Pointer
 from rayflow.workflows.refresh.retention import is_run_gone, remove_groups, training_run
 from rayflow.workflows.refresh.runs import rounds_config, train_config
+from rayflow.workflows.refresh.table.answers import stored_answer_counts
 from rayflow.workflows.refresh.table.changes import Attempt
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.export import export, table_rows
@@ -134,7 +135,8 @@ class Training:
         job.run(self.config, force=outdated, retry_failed=retry_failed, is_gated=is_gated)
         vars(self).pop("_artifacts", None)  # another round may be the best now
         learned = PreferenceTable(self._folder.table).prompts(self._version)
-        write_prompt_format(self.model, prompt_format(self.plan.config, learned))
+        counts = stored_answer_counts(self.plan.config, self._folder, self._version)
+        write_prompt_format(self.model, prompt_format(self.plan.config, learned, counts))
         remove_groups(self._folder, self._version)
 
     def _outdated_stages(self) -> list[str]:

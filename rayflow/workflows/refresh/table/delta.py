@@ -208,9 +208,11 @@ class PreferenceTable:
         batches = self.batches(version, ["prompt_id"], where, files=files)
         return {key for batch in batches for key in batch[0].to_pylist()}
 
-    def prompts(self, version: int, ids: Collection[str] | None = None) -> Iterator[Prompt]:
-        """The prompts of a version's rows, or of those with these ids."""
-        for batch in self.batches(version, schema_of(Prompt).names, ids=ids):
+    def prompts(
+        self, version: int, ids: Collection[str] | None = None, files: Collection[str] | None = None
+    ) -> Iterator[Prompt]:
+        """The prompts of some `batches`."""
+        for batch in self.batches(version, schema_of(Prompt).names, ids=ids, files=files):
             for prompt in from_table(pa.Table.from_batches([batch]), Prompt):
                 yield prompt if prompt.metadata else replace(prompt, metadata="")  # null in older rows
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Collection, Iterable, Iterator
-from itertools import chain, islice
 
 from rayflow.config import PromptSource
 from rayflow.config.refresh import INITIAL_DAY, RefreshConfig, for_date
@@ -15,13 +14,14 @@ from rayflow.core.rows import Failure, Prompt
 from rayflow.errors import DataError
 from rayflow.sources.read import read
 from rayflow.storage.artifact import fingerprint
-from rayflow.storage.files import replacing
+from rayflow.storage.files import replacing, sha256_of
 from rayflow.storage.paths import Place, names_in
 from rayflow.workflows.refresh.corrections import with_first_template
 from rayflow.workflows.refresh.days import Days, has_prompts, has_rows
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.table.deleted import DeletedRows, text_key
 from rayflow.workflows.refresh.table.prompt_keys import PromptKeys
+from rayflow.workflows.refresh.table.summaries import Summaries, Summary
 from rayflow.workflows.refresh.todo import line, read_back, todo_source
 
 HELD_OUT, DELETED = "in prompts.evaluation", "deleted from the table"
@@ -33,8 +33,8 @@ class Exclusions:
     def __init__(self, config: RefreshConfig, folder: RefreshFolder) -> None:
         source, self._name, self._held_out = config.prompts.evaluation, config.prompts.train.name, set[str]()
         if config.refresh.promote is not None and source is not None:
-            earlier = (row for day in stored_days(folder) for row in read_back(day_file(folder, day)))
-            self._held_out = set(map(text_key, chain(_usable(source), earlier)))
+            earlier = (each["text_keys"] for each in _summaries_of_days(folder).values())
+            self._held_out = set(map(text_key, _usable(source))).union(*earlier)
         self._deleted = folder.deleted_keys()
 
     def identity(self, keeps_stored: bool) -> dict[str, list[str]]:
@@ -76,6 +76,7 @@ def store_held_out(config: RefreshConfig, folder: RefreshFolder, days: Days, tab
                 write_rows(day_file(folder, day), ())
         except DataError as error:
             warnings.append(f"The held-out rows of {day} cannot be read. {error}")
+    _summaries_of_days(folder, store=True)
     return warnings
 
 
@@ -87,12 +88,7 @@ def with_held_out_pool(config: RefreshConfig, folder: RefreshFolder, version: in
     days = [day for day in stored_days(folder)[::-1] if day <= last and day not in discarded]
     if not days:
         return config
-    seen, bound = set[str](), config.refresh.promote.max_held_out
-    rows = list(_unseen(folder, days[:1], seen))
-    # Half are the newest, so that a new topic counts at once. The others are a sample that changes slowly.
-    earlier = _unseen(folder, days[1:], seen)
-    rows += islice(earlier, bound // 2)
-    rows += heapq.nsmallest(bound - bound // 2, earlier, key=lambda row: row.prompt_id)
+    rows = _pool(folder, days, config.refresh.promote.max_held_out)
     if not rows:
         return config
     return _with_source(config, "evaluation", rows, folder.pool(version))
@@ -140,9 +136,34 @@ def _usable(source: PromptSource) -> Iterator[Prompt]:
     return (row for row in read(source, Prompt) if isinstance(row, Prompt))
 
 
-def _unseen(folder: RefreshFolder, days: list[str], seen: set[str]) -> Iterator[Prompt]:
+def _summaries_of_days(folder: RefreshFolder, store: bool = False) -> dict[str, Summary]:
+    """By day, the `ids` and the `text_keys` of its held-out rows."""
+    # A day's file can be rewritten, so its digest is part of the key.
+    days = {f"{day} {sha256_of(day_file(folder, day))}": day for day in stored_days(folder)}
+
+    def computed(paths: set[str]) -> Iterator[Summary]:
+        for path in paths:
+            rows = list(read_back(day_file(folder, days[path])))
+            yield {"path": path, "ids": [row.prompt_id for row in rows], "text_keys": [*map(text_key, rows)]}
+
+    summaries = Summaries(folder.summaries / "held-out.parquet")
+    found = dict(zip(days.values(), summaries.of(days, computed), strict=True))
+    if store:
+        summaries.store()
+    return found
+
+
+def _pool(folder: RefreshFolder, days: list[str], bound: int) -> list[Prompt]:
+    """The first day's rows, and at most `bound` of the others. A repeated prompt is taken from its first day."""
+    summaries = _summaries_of_days(folder)
+    ids = [*dict.fromkeys(key for day in days for key in summaries[day]["ids"])]
+    # Half are the newest, so that a new topic counts at once. The others are a sample that changes slowly.
+    num_newest = len(set(summaries[days[0]]["ids"])) + bound // 2
+    chosen = ids[:num_newest] + heapq.nsmallest(bound - bound // 2, ids[num_newest:])
+    rows, unread = dict[str, Prompt](), set(chosen)
     for day in days:
-        for row in read_back(day_file(folder, day)):
-            if row.prompt_id not in seen:
-                seen.add(row.prompt_id)
-                yield row
+        is_wanted = map(unread.__contains__, summaries[day]["ids"])
+        for row in read_back(day_file(folder, day), is_wanted):
+            rows[row.prompt_id] = row
+            unread.remove(row.prompt_id)
+    return [rows[key] for key in chosen]

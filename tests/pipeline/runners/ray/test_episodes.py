@@ -26,4 +26,5 @@ def test_a_worker_that_is_killed_inside_an_episode_changes_no_row(tmp_path, tool
         assert (tmp_path / "killed").exists() == (runner == "ray")
         records = Candidates, Episodes, Scores
         tables.append(to_table(stored(directory, ["sample", "score"], *records), view(*records)))
-    assert tables[0].num_rows == 24 and tables[0].equals(tables[1])
+    assert (tmp_path / "killed").read_text() != (tmp_path / "worker").read_text()
+    assert tables[0].num_rows == 24 and tables[0].to_pylist() == tables[1].to_pylist()

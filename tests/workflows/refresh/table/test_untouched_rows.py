@@ -6,7 +6,9 @@ from pathlib import Path
 import pyarrow.parquet as pq
 import pytest
 
-from rayflow.workflows.refresh.table import changes
+import rayflow
+from rayflow.workflows.refresh import todo
+from rayflow.workflows.refresh.table import answers, changes
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.measure import COLUMNS, measure
 from tests.workflows.refresh.conftest import DAYS, copied
@@ -91,13 +93,14 @@ def test_the_night_after_a_held_back_version_decides_the_same(stored, tmp_path, 
 @pytest.mark.long
 @pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("cut")], ids=["gone", "cut"])
 def test_a_table_without_its_caches_finds_the_duplicates_and_makes_them_again(stored, damage):
-    for path in (stored.root.tallies, *stored.root.prompt_keys.glob("*/*.parquet")):
+    tallies = stored.root.summaries / "tallies.parquet"
+    for path in (tallies, *stored.root.prompt_keys.glob("*/*.parquet")):
         damage(path)
     write(stored, f"{LONG} too", "PARIS", "Rome")
     assert stored.run(DAYS[1], KEEP) == 0
     assert counts_of(stored)["dropped"] == {"near-duplicate prompt": 1, "duplicate after normalisation": 1}
     assert stored.root.record(stored.root.latest).measures["whole"]["rows"] == 23
-    assert len(pq.read_table(stored.root.tallies)) == 2
+    assert len(pq.read_table(tallies)) == 2
     assert len(pq.read_table(max(stored.root.prompt_keys.glob("*/*.parquet")))) == 23
 
 
@@ -108,3 +111,32 @@ def test_other_filters_apply_to_all_stored_rows(nightly):
     nightly.write(["Rome"])
     assert nightly.run(DAYS[1], KEEP) == 0
     assert counts_of(nightly)["dropped"] == {"duplicate after normalisation": 1}
+
+
+@pytest.mark.long
+def test_a_night_that_trains_knows_the_old_labels_and_held_out_rows_without_reading_them(
+    tmp_path, tiny_model, monkeypatch
+):
+    days = {DAYS[0]: ["red", "blue"] * 20, DAYS[1]: ["green"] * 6}
+    for day, labels in days.items():
+        for name, own in (("train", labels), ("test", labels[:30])):
+            rows = ({"prompt": f"{name} {day} {number}", "target": each} for number, each in enumerate(own))
+            (tmp_path / f"{name}-{day}.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    with (tmp_path / f"train-{DAYS[1]}.jsonl").open("a") as file:
+        file.write(json.dumps({"prompt": f"TEST {DAYS[0]} 7", "target": "leaked"}) + "\n")
+    daily = {"train": "train-{date}.jsonl", "evaluation": "test-{date}.jsonl"}
+    settings = {
+        **{"name": "labels", "runs_dir": str(tmp_path), "model": tiny_model, "source": "targets"},
+        "prompts": {part: {"path": str(tmp_path / name)} for part, name in daily.items()},
+        **{"sample": {"engine": "fake", "max_tokens": 8}, "reward": "exact", "compute": {"runner": "local"}},
+        **{"train": {"loss": "sft"}, "refresh": {"missing": "keep", "promote": {"max_held_out": 4}}},
+    }
+    rayflow.refresh(settings, date=DAYS[0], quiet=True)
+    counted, parsed, count, example = [], set(), answers.answer_counts, todo.Todo.example
+    monkeypatch.setattr(answers, "answer_counts", lambda *each: counted.append(count(*each)) or counted[-1])
+    monkeypatch.setattr(todo.Todo, "example", lambda self, row: parsed.add(str(row)) or example(self, row))
+    rayflow.refresh(settings, date=DAYS[1], quiet=True)
+    (path,) = tmp_path.glob("labels/trained/version-2/*-train/model/prompt_format.json")
+    assert json.loads(path.read_text())["expect"]["labels"] == ["blue", "green", "red"]
+    assert [each.total for each in counted] == [6]
+    assert sum(f"test {DAYS[0]}" in row for row in parsed) == 4
