@@ -689,7 +689,7 @@ def keep_rows(
     Returns:
         The files that are to be left behind.
     """
-    wanted = pa.array(list(carried), pa.string())
+    wanted = set(carried)  # Arrow's `is_in` would hash them all again for each file
     left: list[tuple[str, Partition]] = []
     for partition, group in groupby(sorted(files, key=_PARTITION), key=_PARTITION):
         for path, _ in group:
@@ -697,13 +697,12 @@ def keep_rows(
                 (folder / path).open("rb") as source,
                 pq.ParquetFile(source, page_checksum_verification=True) as file,
             ):
-                ids = file.read(columns=["prompt_id"]).column("prompt_id")
-                stays = pc.is_in(ids, value_set=wanted)
-                if pc.all(stays, min_count=0).as_py():
+                ids = file.read(columns=["prompt_id"]).column("prompt_id").to_pylist()
+                if wanted.issuperset(ids):
                     continue
                 left.append((path, partition))
-                if pc.any(stays, min_count=0).as_py():
-                    writer.write(_rest(file, partition, stays.combine_chunks()))
+                if not wanted.isdisjoint(ids):
+                    writer.write(_rest(file, partition, pa.array([key in wanted for key in ids])))
         # Or a table of years would have a file and waiting rows open for each of its days.
         writer.finish(partition)
     return left
