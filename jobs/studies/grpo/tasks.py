@@ -87,7 +87,7 @@ _QAMR_GRPO = {
     "mask_truncated_completions": True,
 }
 _SPIDER_GRPO = _QAMR_GRPO | {"num_prompts": 512, "num_points": 4, "learning_rate": 1e-5}
-_BILLS_GRPO = _SPIDER_GRPO | {"num_prompts": 256, "timed_every": 32}
+_BILLS_GRPO = _SPIDER_GRPO | {"num_prompts": 256, "timed_every": 16}
 TASKS = {
     task.name: task
     for task in (
