@@ -22,12 +22,17 @@ from typing import Any
 import pyarrow as pa
 
 import rayflow
+from rayflow.config import load_config
+from rayflow.config.refresh import RefreshConfig
 from rayflow.core.ids import prompt_id
 from rayflow.core.rows import Prompt
+from rayflow.storage.files import write_json
 from rayflow.workflows.refresh import history
+from rayflow.workflows.refresh.corrections import stamp_of
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.model.gate import ModelRecord, store_model
 from rayflow.workflows.refresh.model.serving import put_in_service, required_pointer
+from rayflow.workflows.refresh.table.changes import Attempt
 from rayflow.workflows.refresh.table.delta import SCHEMA, PreferenceTable
 from rayflow.workflows.refresh.table.recipe import content_of
 
@@ -79,7 +84,8 @@ def configure(root: Path) -> Path:
     return root / "night.yaml"
 
 
-def copy_night(folder: RefreshFolder, source: history.Entry, day: str, prompts: list[str]) -> None:
+def copy_night(config: RefreshConfig, source: history.Entry, day: str, prompts: list[str]) -> None:
+    folder = RefreshFolder(config.root)
     table, record, attempt = PreferenceTable(folder.table), folder.record(source.table.version), f"{day}-1"
     own = pa.compute.field("date") == source.date
     rows = [row for batch in table.batches(record.version, where=own) for row in batch.to_pylist()]
@@ -89,10 +95,14 @@ def copy_night(folder: RefreshFolder, source: history.Entry, day: str, prompts: 
             prompt_id=prompt.prompt_id, prompt=text, content=content_of(prompt), date=day, attempt=attempt
         )
     version = table.replace(None, [pa.Table.from_pylist(rows, SCHEMA)], attempt)
+    plan = Attempt(folder.attempts / record.attempt).plan
+    plan["counts"]["carried"] = table.num_rows(version) - len(rows)
     (folder.attempts / attempt).mkdir()
+    write_json(folder.attempts / attempt / "plan.json", plan)
+    Attempt(folder.attempts / attempt).finish({"version": version, "passed": True})
     folder.write_record(replace(record, version=version, date=day, attempt=attempt))
     folder.promote(version, "gate")
-    folder.finish_day(day, version)
+    folder.finish_day(day, version, stamp_of(config, day), [row["prompt_id"] for row in rows])
     model = replace(
         source.model, version=version, training=replace(source.model.training, versions=[version])
     )
@@ -135,7 +145,7 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
             elif arguments.every_night or not EARLY < night < arguments.nights - 1:
                 rayflow.refresh(config, date=day, quiet=True)
             else:
-                copy_night(folder, source, day, prompts)
+                copy_night(load_config(config, schema=RefreshConfig), source, day, prompts)
     early, late = results
     ratios = {key: round(late[key] / early[key], 2) for key in early}
     return {f"night_{EARLY}": early, f"night_{arguments.nights}": late, "ratio": ratios}
