@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Annotated, Any, ClassVar, Final, Literal
 
 from pydantic import (
@@ -27,6 +28,8 @@ _ADAPTER_RATE = 1e-4
 CHOSEN = ("zero_stage", "gradient_checkpointing", "micro_batch_tokens")
 """The memory settings. Those that are unset or "auto" are chosen when training starts (see `memory_choice`)."""
 _AUTO = "auto"
+_ADAPTIVE_STEPS = 4
+"""An adaptive rate begins with a low guess, and needs this many steps to come near its target."""
 ADAPTIVE: Final = "adaptive"
 """The learning rate that follows from `target_kl` (see `step_size`)."""
 _Rate = PositiveFloat | tuple[PositiveFloat, ...] | Literal["auto", "adaptive"]
@@ -183,7 +186,7 @@ class TrainOptions(Options):
         loss: the loss and its settings.
         num_epochs: passes over the training data.
         batch_size: prompts per optimizer step, over all workers. A prompt counts once, however many responses and
-            pairs it has.
+            pairs it has. An adaptive rate takes smaller batches if the training would have fewer than four steps.
         learning_rate: the peak learning rate, reached at the end of the warmup. "adaptive" scales the schedule while it
             trains, so that it ends at `target_kl`. "auto" tries a few rates on the same samples and keeps the best
             model (see `choose`), and a list tries those rates. If unset, "adaptive" where the policy trains on its own
@@ -266,6 +269,19 @@ class TrainOptions(Options):
     def is_adaptive(self) -> bool:
         """Whether `target_kl` decides the learning rate."""
         return self.learning_rate == ADAPTIVE
+
+    def prompts_per_step(self, num_prompts: int) -> int:
+        """`batch_size`, or less. A reward that is rarely earned can leave only a few prompts to train on."""
+        if (
+            not self.is_adaptive
+            or math.ceil(num_prompts / self.batch_size) * self.num_epochs >= _ADAPTIVE_STEPS
+        ):
+            return self.batch_size
+        return max(1, num_prompts // math.ceil(_ADAPTIVE_STEPS / self.num_epochs))
+
+    def steps_per_epoch(self, num_prompts: int) -> int:
+        """The last step may have fewer prompts."""
+        return math.ceil(num_prompts / self.prompts_per_step(num_prompts))
 
     def with_adaptive_default(self) -> TrainOptions:
         """For a policy that trains on its own samples. The rate stays unset, so it follows a change of the source."""

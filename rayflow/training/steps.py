@@ -79,10 +79,11 @@ class Steps:
                 "nothing to train on. Check how many candidates were accepted and paired."
             )
         self.layout = Layout.choose(backend.config, lengths, options.share_prompt)
-        self.batching = Batching(
-            options.batch_size, backend.world_size, options.micro_batch_tokens, job.seed, self.layout.shared
-        )
         self.orders = job.orders
+        size = options.prompts_per_step(len(self.members) // self.orders)
+        self.batching = Batching(
+            size, backend.world_size, options.micro_batch_tokens, job.seed, self.layout.shared
+        )
         self.per_epoch = self.batching.steps_per_epoch(len(self.members) // self.orders)
         self.total = options.num_epochs * self.per_epoch
         path = job.ordinary_path

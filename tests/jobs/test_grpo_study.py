@@ -1,5 +1,6 @@
 """The rewards and bookkeeping of the comparison with GRPO."""
 
+import re
 import sqlite3
 from contextlib import closing
 
@@ -34,6 +35,15 @@ def test_a_query_is_right_if_its_only_value_is(tmp_path, query, gold, reward):
             "CREATE TABLE t(name, n); INSERT INTO t VALUES ('Ada', 1), ('Bo', 2), ('Cy', 2)"
         )
     assert tasks.executes_to_gold(query, str(tmp_path / "db"), gold) == reward
+
+
+def test_the_bills_have_right_answers_and_share_no_numbers_between_splits():
+    seen = set()
+    for row in (each for rows in tasks._bills().values() for each in rows):
+        a, b, c, d = map(int, re.findall(r"\d+", row["messages"][0]["content"]))
+        assert int(row["gold"]) == a * b + c * d and frozenset([(a, b), (c, d)]) not in seen
+        seen.add(frozenset([(a, b), (c, d)]))
+    assert len(seen) == 2016
 
 
 def test_only_a_model_that_was_finished_within_grpos_budget_is_tested():

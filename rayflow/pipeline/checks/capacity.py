@@ -317,7 +317,7 @@ def _of_training(plan: Plan, stage: Stage, model: str, given: TrainOptions) -> N
         options = expected_options(size, given, workers, gpu, sizes, beside)
     kept = 0
     if options.checkpoint_every_steps and rows:
-        steps = math.ceil(rows / options.batch_size) * options.num_epochs
+        steps = options.steps_per_epoch(rows) * options.num_epochs
         kept = min((steps - 1) // options.checkpoint_every_steps, options.keep_checkpoints + 1)
     # Forward, backward through the layers, and, of what is trained, to its weights.
     passes = (2 if options.adapter else 3) + (1 if options.gradient_checkpointing else 0)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import cache, partial
@@ -117,7 +116,7 @@ def search_steps(plan: Plan) -> int:
     if not isinstance(search, SearchStage) or not (rows := stage_rows(plan, search)):
         return 0
     rows -= num_set_aside(rows) if search.set_aside else 0
-    return math.ceil(rows / search.options.batch_size) * search.options.num_epochs
+    return search.options.steps_per_epoch(rows) * search.options.num_epochs
 
 
 def _source_rows(plan: Plan, stage: Stage) -> int | None:

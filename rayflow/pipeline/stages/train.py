@@ -6,7 +6,6 @@ the reference's log-probabilities are NaN otherwise, and responses in no pair ar
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -176,7 +175,7 @@ class TrainStage(WholeStage):
         )
         if self.ordinary:
             job = replace(job, ordinary_path=self._write_ordinary(context))
-        per_epoch = math.ceil(np.count_nonzero(units) / self.orders / self.options.batch_size)
+        per_epoch = self.options.steps_per_epoch(int(np.count_nonzero(units)) // self.orders)
         sizes = {
             "num_groups": len(lengths.prompt) // self.orders,
             "num_trained": int(np.count_nonzero(units)) // self.orders,
