@@ -40,6 +40,7 @@ PHRASE_RISE = 0.25
 """How much the fraction of prompts whose response has one phrase may rise."""
 PHRASE_MIN_PROMPTS = 10
 """Fewer responses share a phrase by chance."""
+_REASONING_WORDS = 40
 _MAX_RELATED_FRACTION = 0.1
 """Of the prompts. Words that more of them have, or get as their response, are an instruction's and not a subject's."""
 
@@ -152,6 +153,19 @@ def collapse(
     return Collapse(
         before, after, _shared_phrase(baseline, policy, gold, phrase_rise, phrase_min_prompts, _own_phrases)
     )
+
+
+def is_reasoning_phrase(phrase: SharedPhrase, policy: Sequence[Responses]) -> bool:
+    """Whether long responses that are right or wrong have the phrase either way, so that it earns them nothing.
+
+    A model that learns a kind of problem settles on one way to word its steps.
+    """
+    rows: list[Any] = [row for row in policy if hasattr(row, "rewards")]
+    if not rows or not is_binary(np.concatenate([row.rewards for row in rows])):
+        return False
+    is_long = np.mean([len(split_words(row.responses[0])) for row in rows]) >= _REASONING_WORDS
+    wrong = [phrase.text in _own_phrases(row) for row in rows if row.rewards[0] < 0.5 and not row.cut[0]]
+    return bool(is_long and wrong and np.mean(wrong) >= phrase.policy / 2)
 
 
 def _more_lenient(first: TextStats, second: TextStats) -> TextStats:

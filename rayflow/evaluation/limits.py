@@ -20,7 +20,13 @@ from rayflow.core.formatting import percent
 from rayflow.core.rows import Responses
 from rayflow.environments.episode import SampledEpisode
 from rayflow.errors import RewardError
-from rayflow.evaluation.collapse import MAX_PROMPTS, PHRASE_MIN_PROMPTS, collapse, echoed_phrase
+from rayflow.evaluation.collapse import (
+    MAX_PROMPTS,
+    PHRASE_MIN_PROMPTS,
+    collapse,
+    echoed_phrase,
+    is_reasoning_phrase,
+)
 from rayflow.evaluation.constant import gold_text, gold_verifier, is_custom
 from rayflow.evaluation.degeneration import SYMPTOMS, UNCHANGED, Detector, template_of
 from rayflow.evaluation.drift import Drift
@@ -57,6 +63,8 @@ class Excess(NamedTuple):
     limit: str
     text: str
     fault: Fault | None = None
+    is_reasoning: bool = False
+    """See `is_reasoning_phrase`."""
 
 
 @dataclass(frozen=True)
@@ -120,7 +128,7 @@ def check_limits(
         warned = limits.warned_faults(is_confirmed or is_own_code)
         if is_free_form:
             warned.add("identical")
-        checked += [(each, each.fault in warned) for each in found]
+        checked += [(each, each.fault in warned or (is_own_code and each.is_reasoning)) for each in found]
     if len(others.pairs) >= _FEWEST_PROMPTS:
         verifiers = _verifiers(others.scorers)
         checked += _of_degeneration(limits, others.pairs, verifiers, reference_rows(others.pairs, verifiers))
@@ -286,7 +294,9 @@ def _of_collapse(
         if _has_risen(before, after, limits.max_fault_rise, pairs):
             yield Excess("max_fault_rise", _rise(text, before, after), fault)
     if phrase := found.shared_phrase:
-        yield Excess("max_phrase_rise", _rise(f'contain "{phrase.text}"', phrase.baseline, phrase.policy))
+        text = _rise(f'contain "{phrase.text}"', phrase.baseline, phrase.policy)
+        is_default = limits.max_phrase_rise == LimitOptions().max_phrase_rise
+        yield Excess("max_phrase_rise", text, is_reasoning=is_default and is_reasoning_phrase(phrase, policy))
     elif limits.max_fault_rise is not None and (
         phrase := echoed_phrase(pairs, limits.max_fault_rise, min_prompts, gold)
     ):

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
+import numpy as np
 import pytest
 from pydantic import TypeAdapter
 
 from rayflow.config.load import as_given
 from rayflow.core.options import MemberOptions, build
-from rayflow.core.rows import Responses
+from rayflow.core.rows import Responses, Scores
+from rayflow.core.schema import view
 from rayflow.evaluation.drift import Drift
 from rayflow.evaluation.limits import check_limits
 from rayflow.training.options import LimitOptions
@@ -194,3 +196,35 @@ def test_a_limit_that_the_user_wrote_holds_even_at_its_default_value(fault, limi
         stored = limits.model_dump(mode="json")
         for form in (settings, stored, as_given(limits, stored)):
             assert list(broken(FAULTS[fault], reward=OWN, **form)) == list(settings)
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_warning"),
+    [
+        ({}, True),
+        ({"wrong_opening": ""}, False),
+        ({"num_sentences": 1}, False),
+        ({"top_reward": 0.7}, False),
+        ({"reward": REWARD_MODEL}, False),
+        ({"max_phrase_rise": 0.3}, False),
+    ],
+    ids=str,
+)
+def test_a_phrase_of_reasoning_that_earns_no_reward_is_only_a_warning(changes, is_warning):
+    opening = "To find the total cost"
+
+    def result(wrong_opening=opening, num_sentences=4, top_reward=1.0, reward=OWN, **limits):
+        def row(i, first_words):
+            text = " ".join([first_words, *(sentence(i + 100 * j) for j in range(num_sentences))])
+            fields = {"prompt_id": str(i), "prompt": f"Describe town{i}", "messages": (), "target": None}
+            return view(Responses, Scores)(
+                **fields, responses=(text,), rewards=np.array([top_reward * (i % 2)])
+            )
+
+        pairs = [(row(i, opening if i % 2 else wrong_opening), row(i, "")) for i in range(24)]
+        rewards = [build("reward", TypeAdapter(MemberOptions).validate_python(reward))]
+        return check_limits(LimitOptions(**limits), pairs, None, rewards)
+
+    found = result(**changes)
+    assert list(found.broken) == ([] if is_warning else ["max_phrase_rise"])
+    assert any("responses contain" in text for text in found.warnings) == is_warning
