@@ -186,7 +186,7 @@ class TrainOptions(Options):
         loss: the loss and its settings.
         num_epochs: passes over the training data.
         batch_size: prompts per optimizer step, over all workers. A prompt counts once, however many responses and
-            pairs it has. An adaptive rate takes smaller batches if the training would have fewer than four steps.
+            pairs it has. With an adaptive rate, `margin_dpo_nll` takes smaller batches until it has four steps.
         learning_rate: the peak learning rate, reached at the end of the warmup. "adaptive" scales the schedule while it
             trains, so that it ends at `target_kl`. "auto" tries a few rates on the same samples and keeps the best
             model (see `choose`), and a list tries those rates. If unset, "adaptive" where the policy trains on its own
@@ -271,11 +271,12 @@ class TrainOptions(Options):
         return self.learning_rate == ADAPTIVE
 
     def prompts_per_step(self, num_prompts: int) -> int:
-        """`batch_size`, or less. A reward that is rarely earned can leave only a few prompts to train on."""
-        if (
-            not self.is_adaptive
-            or math.ceil(num_prompts / self.batch_size) * self.num_epochs >= _ADAPTIVE_STEPS
-        ):
+        """`batch_size`, or less under the recipe. A reward that is rarely earned leaves it few prompts to train on.
+
+        Other losses keep their batches, since a whole step on so little data can break the drift limit.
+        """
+        num_steps = math.ceil(num_prompts / self.batch_size) * self.num_epochs
+        if num_steps >= _ADAPTIVE_STEPS or not self.is_adaptive or self.loss.kind != "margin_dpo_nll":
             return self.batch_size
         return max(1, num_prompts // math.ceil(_ADAPTIVE_STEPS / self.num_epochs))
 

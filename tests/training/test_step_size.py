@@ -83,20 +83,29 @@ def test_a_training_ends_near_its_target(tiny_model, groups, tmp_path, options):
 
 
 def test_prompts_that_fill_one_batch_get_enough_steps_to_near_the_target(tiny_model, groups, tmp_path):
-    lines = run(adaptive_job(tiny_model, groups, tmp_path, batch_size=32))
+    lines = run(adaptive_job(tiny_model, groups, tmp_path, batch_size=32, loss="margin_dpo_nll"))
     assert 4 <= len(lines) < 8 and 0.5 < lines[-1][TASK_KL] / lines[-1][TARGET_KL] < 2
 
 
 @pytest.mark.parametrize(
     ("settings", "sizes"),
-    [({}, [1, 1, 2, 6, 8]), ({"num_epochs": 2}, [1, 3, 8, 8, 8]), ({"learning_rate": 1e-5}, [8] * 5)],
+    [
+        ({}, [1, 1, 2, 6, 8]),
+        ({"num_epochs": 2}, [1, 3, 8, 8, 8]),
+        ({"learning_rate": 1e-5}, [8] * 5),
+        ({"loss": "dpo"}, [8] * 5),
+    ],
 )
-def test_batches_shrink_only_for_an_adaptive_rate_with_fewer_than_four_steps(settings, sizes):
-    options = TrainOptions(**{"batch_size": 8, "learning_rate": "adaptive"} | settings)
+def test_batches_shrink_only_for_the_recipe_with_fewer_than_four_steps(settings, sizes):
+    options = TrainOptions(
+        **{"batch_size": 8, "learning_rate": "adaptive", "loss": "margin_dpo_nll"} | settings
+    )
     assert [options.prompts_per_step(each) for each in (1, 7, 9, 24, 25)] == sizes
 
 
-@pytest.mark.parametrize("options", [{"num_epochs": 2}, {"batch_size": 32}], ids=["many steps", "few steps"])
+@pytest.mark.parametrize(
+    "options", [{"num_epochs": 2}, {"batch_size": 32}], ids=["several steps", "one step"]
+)
 def test_a_first_step_that_overshoots_is_taken_again(tiny_model, groups, tmp_path, monkeypatch, options):
     monkeypatch.setattr("rayflow.training.step_size.first_rate", lambda *_: 0.1)
     job, messages = adaptive_job(tiny_model, groups, tmp_path, **options), []
