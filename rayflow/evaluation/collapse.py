@@ -41,6 +41,7 @@ PHRASE_RISE = 0.25
 PHRASE_MIN_PROMPTS = 10
 """Fewer responses share a phrase by chance."""
 _REASONING_WORDS = 40
+"""The least mean length of reasoning. In shorter responses, a shared phrase is a large part of the answer."""
 _MAX_RELATED_FRACTION = 0.1
 """Of the prompts. Words that more of them have, or get as their response, are an instruction's and not a subject's."""
 

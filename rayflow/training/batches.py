@@ -98,10 +98,6 @@ class Batching:
     seed: int
     shared: bool = True
 
-    def steps_per_epoch(self, num_groups: int) -> int:
-        """Optimizer steps of one epoch: nothing is dropped, so the remainder is a step of its own."""
-        return math.ceil(num_groups / self.batch_size)
-
     def shuffled(self, members: Sequence[int], epoch: int) -> np.ndarray:
         """The groups of an epoch in the order of training, [n] int64."""
         return np.asarray(members, dtype=np.int64)[rng(self.seed, "train", epoch).permutation(len(members))]

@@ -80,11 +80,12 @@ class Steps:
             )
         self.layout = Layout.choose(backend.config, lengths, options.share_prompt)
         self.orders = job.orders
-        size = options.prompts_per_step(len(self.members) // self.orders)
+        num_prompts = len(self.members) // self.orders
+        size = options.prompts_per_step(num_prompts)
         self.batching = Batching(
             size, backend.world_size, options.micro_batch_tokens, job.seed, self.layout.shared
         )
-        self.per_epoch = self.batching.steps_per_epoch(len(self.members) // self.orders)
+        self.per_epoch = options.steps_per_epoch(num_prompts)
         self.total = options.num_epochs * self.per_epoch
         path = job.ordinary_path
         self.ordinary = [] if path is None else from_table(pq.read_table(local(path)), StartResponse)

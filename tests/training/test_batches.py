@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from rayflow.training import batches
 from rayflow.training.batches import Batching, balanced, epoch_plan, padded_tokens
 from rayflow.training.dataset import GroupLengths
+from rayflow.training.options import TrainOptions
 from rayflow.training.pack import HEAD_TOKENS, MOST_PADDING, Layout
 from rayflow.training.shares import components
 
@@ -89,7 +90,7 @@ def test_every_response_is_trained_on_exactly_once_an_epoch(groups, batching, sh
         for response in responses(groups, m)
     )
     assert seen == Counter((g, i) for g, (_, own) in enumerate(groups) for i in range(len(own)))
-    assert len(plan) == batching.steps_per_epoch(len(groups))
+    assert len(plan) == TrainOptions(batch_size=batching.batch_size).steps_per_epoch(len(groups))
     for step in plan:
         assert set(step.groups) == {s.group for w in step.micro_steps for m in w for s in m.shares}
 

@@ -162,6 +162,7 @@ def _pool(folder: RefreshFolder, days: list[str], bound: int) -> list[Prompt]:
     chosen = ids[:num_newest] + heapq.nsmallest(bound - bound // 2, ids[num_newest:])
     rows, unread = dict[str, Prompt](), set(chosen)
     for day in days:
+        # This is lazy, so a prompt that a file has twice is read only once.
         is_wanted = map(unread.__contains__, summaries[day]["ids"])
         for row in read_back(day_file(folder, day), is_wanted):
             rows[row.prompt_id] = row

@@ -30,10 +30,8 @@ class Tallies:
     """Reads the cache. Only `store` writes."""
 
     def __init__(self, folder: RefreshFolder) -> None:
-        self._summaries, self._table = (
-            Summaries(folder.summaries / "tallies.parquet"),
-            PreferenceTable(folder.table),
-        )
+        self._summaries = Summaries(folder.summaries / "tallies.parquet")
+        self._table = PreferenceTable(folder.table)
 
     def of(self, version: int) -> list[FileRows]:
         """All rows of a version."""
