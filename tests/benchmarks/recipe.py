@@ -33,9 +33,6 @@ from rayflow.training.steps import Steps
 from tests.benchmarks.grpo_evaluator import DTYPE, Evaluator, read_prompts
 from tests.benchmarks.grpo_sides import grpo_points
 
-_HELD_OUT = 300
-"""The validation prompts, and the last training prompts to fill that number."""
-
 
 @dataclass(frozen=True)
 class Trial:
@@ -52,6 +49,7 @@ class Trial:
     num_rounds: int = 9
     num_prompts: int = 64
     num_candidates: int = 8
+    temperature: float = 1.0
     pairs: str = "ties"
     num_points: int = 3
     train: dict[str, Any] = field(default_factory=dict)
@@ -64,6 +62,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("data", type=Path, help="as for grpo")
     parser.add_argument("task", choices=tasks.TASKS)
     parser.add_argument("trials", nargs="+", type=json.loads, help="""such as '{"pairs": "all"}'""")
+    parser.add_argument(
+        "--num-held-out", type=int, default=300, help="the validation prompts, and the last training prompts"
+    )
     parser.add_argument("--model", help="in place of the task's")
     parser.add_argument("--engine", choices=("vllm", "transformers"), default="vllm")
     parser.add_argument("--output", type=Path, default=Path("runs/grpo"), help="as for grpo")
@@ -77,7 +78,7 @@ def run(arguments: argparse.Namespace) -> dict[str, Any]:
     task = tasks.TASKS[arguments.task]
     task = replace(task, model=arguments.model or task.model, engine=arguments.engine)
     train, held_out = (read_prompts(Path(arguments.task, f"{split}.jsonl")) for split in tasks.SPLITS[:2])
-    border = len(train) + len(held_out) - _HELD_OUT
+    border = len(train) + len(held_out) - arguments.num_held_out
     train, held_out, found = train[:border], held_out + train[border:], []
     with closing(Evaluator(task)) as evaluator:
         trials = _Trials(task, train, evaluator)
@@ -150,10 +151,13 @@ class _Trials:
         places = number * trial.num_prompts + np.arange(trial.num_prompts)
         own = [self._prompts[i] for i in order.take(places, mode="wrap")]
         sampling = SamplingOptions(
-            max_tokens=task.max_tokens, num_candidates=trial.num_candidates, temperature=1.0, top_k=0
+            max_tokens=task.max_tokens,
+            num_candidates=trial.num_candidates,
+            temperature=trial.temperature,
+            top_k=0,
         )
         known = {} if number else self._first_samples
-        if (key := (trial.seed, trial.num_prompts, trial.num_candidates)) not in known:
+        if (key := (trial.seed, trial.num_prompts, trial.num_candidates, trial.temperature)) not in known:
             known[key] = (
                 evaluator.generate(model, own, sampling, 100 * trial.seed + number),
                 time.monotonic() - begin,
