@@ -94,7 +94,7 @@ def copy_night(config: RefreshConfig, source: history.Entry, day: str, prompts: 
         row.update(
             prompt_id=prompt.prompt_id, prompt=text, content=content_of(prompt), date=day, attempt=attempt
         )
-    version = table.replace(None, [pa.Table.from_pylist(rows, SCHEMA)], attempt)
+    version = table.replace((), [pa.Table.from_pylist(rows, SCHEMA)], attempt)
     plan = Attempt(folder.attempts / record.attempt).plan
     plan["counts"]["carried"] = table.num_rows(version) - len(rows)
     (folder.attempts / attempt).mkdir()

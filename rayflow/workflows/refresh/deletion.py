@@ -24,7 +24,7 @@ from rayflow.storage.paths import Place, delete, names_in
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.quotes import Quotes
 from rayflow.workflows.refresh.retention import ERASED, trained_versions, training_run
-from rayflow.workflows.refresh.table.changes import DAYS, EARLIER, PENDING, TODO, Attempt
+from rayflow.workflows.refresh.table.changes import CHECKED, DAYS, EARLIER, PENDING, TODO, Attempt
 from rayflow.workflows.refresh.table.deleted import keys_of, text_key
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.held_out import day_file, stored_days, write_rows
@@ -40,7 +40,7 @@ _OF_RUN = (
 _OF_TRAIN_STAGE = ("model", "stage.json", "manifest.json", "metrics.jsonl")
 _OF_ATTEMPT = (
     *("config.yaml", "plan.json", "done.json", "carried.txt", "restored.txt"),
-    *(TODO, PENDING, DAYS, EARLIER),
+    *(CHECKED, TODO, PENDING, DAYS, EARLIER),
 )
 _OF_SUMMARY = (
     *("schema_version", "rayflow_version", "name", "created", "method", "method_name", "model", "reward"),

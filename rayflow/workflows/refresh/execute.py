@@ -366,7 +366,7 @@ class Refresh:
         if restored:
             rows = chain(rows_of(self.table, self.folder.latest, restored), rows)
         lock.check()
-        return self.table.replace(attempt.carried(), rows, attempt.name)
+        return self.table.replace(attempt.removed(self.table), rows, attempt.name)
 
     def _tried(self, attempt: Attempt, version: int) -> AttemptFacts:
         """What the version should have, and how much of that could not be computed.

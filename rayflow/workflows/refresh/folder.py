@@ -47,6 +47,7 @@ from rayflow.storage.versions import Format
 
 FORMAT = Format("a nightly table", 1)
 """Of the versions' records."""
+SUMMARIES = "summaries"
 _MARK = "refresh.json"
 
 State = Literal["current", "promoted", "held_back", "rolled_back", "discarded"]
@@ -111,7 +112,7 @@ class RefreshFolder:
         self.trained = self.root / "trained"
         self.held_out = self.root / "held-out"
         self.prompt_keys = self.root / "prompt-keys"
-        self.summaries = self.root / "summaries"
+        self.summaries = self.root / SUMMARIES
         self.rewards = self.root / "rewards"
         self._promotions: dict[int, dict[str, Any]] = {}  # a promotion's file never changes
 

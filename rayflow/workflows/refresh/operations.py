@@ -187,9 +187,7 @@ def _write_without(folder: RefreshFolder, ids: set[str], lock: Claim) -> None:
     """A new version with the promoted rows, except these. The next refresh recomputes held-back rows."""
     table, latest, records = PreferenceTable(folder.table), folder.latest, folder.records()
     lock.check()
-    new = table.replace(
-        table.ids(latest or 0) - ids, (), f"deletion-{secrets.token_hex(4)}", source=latest or 0
-    )
+    new = table.replace(ids, (), f"deletion-{secrets.token_hex(4)}", source=latest or 0)
     if not records:
         return
     measures = {"whole": measure(table.batches(new, COLUMNS)).to_dict()}
@@ -405,7 +403,7 @@ def _restore(folder: RefreshFolder, version: int, lock: Claim) -> str:
         folder, record, "restored", f"`rayflow table {folder.root}` lists the versions that are kept."
     )
     lock.check()
-    new = PreferenceTable(folder.table).replace(None, (), f"rollback-{secrets.token_hex(4)}", source=version)
+    new = PreferenceTable(folder.table).replace((), (), f"rollback-{secrets.token_hex(4)}", source=version)
     _promote_new(folder, replace(record, version=new, operation="rollback", restores=restores), lock)
     told = f"Rolled back to version {version}: readers get its rows as version {new}."
     return " ".join([told, *roll_back_reward(folder, version)])
@@ -417,8 +415,8 @@ def _remove_rows(folder: RefreshFolder, attempt: str, parent: int, lock: Claim) 
     assert latest is not None
     removed = table.ids(latest, pc.field("attempt") == attempt)
     lock.check()
-    staying, earlier = table.ids(latest) - removed, rows_of(table, parent, sorted(removed))
-    new = table.replace(staying, earlier, f"discard-{secrets.token_hex(4)}", source=latest)
+    earlier = rows_of(table, parent, sorted(removed))
+    new = table.replace(removed, earlier, f"discard-{secrets.token_hex(4)}", source=latest)
     measures = {"whole": measure(table.batches(new, COLUMNS)).to_dict()}
     record = replace(
         folder.record(latest), version=new, measures=measures, operation="discard", restores=None

@@ -20,7 +20,7 @@ from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.model.deploy import read_deployment
 from rayflow.workflows.refresh.model.serving import Pointer, read_pointer
 from rayflow.workflows.refresh.table import rescore
-from rayflow.workflows.refresh.table.changes import DAYS, FILES, PENDING, TODO
+from rayflow.workflows.refresh.table.changes import CHECKED, DAYS, FILES, PENDING, TODO
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 
 DAY = 86400.0
@@ -95,7 +95,7 @@ def _remove_runs(folder: RefreshFolder, keep: int, newest: str | None) -> None:
         delete(old / rescore.DIRECTORY)
         (old / CONTENT).unlink(missing_ok=True)
         if (old / "done.json").exists():
-            for name in FILES:
+            for name in (*FILES, CHECKED):
                 if (name, old.name) != (TODO, newest) and not (
                     name in (PENDING, DAYS) and old.name in unpromoted
                 ):

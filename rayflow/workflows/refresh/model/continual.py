@@ -11,7 +11,7 @@ from datetime import date, timedelta
 from itertools import chain
 from typing import Any
 
-from rayflow.config.refresh import INITIAL_DAY, RefreshConfig
+from rayflow.config.refresh import RefreshConfig
 from rayflow.core.formatting import count
 from rayflow.core.options import build
 from rayflow.core.verdict_rules import NO_HARM, Rule
@@ -26,8 +26,9 @@ from rayflow.training.tuning import next_target, next_tuning
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.history import ModelResult
 from rayflow.workflows.refresh.model.gate import read_models
-from rayflow.workflows.refresh.model.replay import TrainingRows, has_targets, ids_by_version, new_and_replayed
-from rayflow.workflows.refresh.model.serving import INITIAL, Pointer, is_new_base
+from rayflow.workflows.refresh.model.replay import TrainingRows, new_and_replayed
+from rayflow.workflows.refresh.model.serving import Pointer, is_new_base
+from rayflow.workflows.refresh.model.usable_rows import VersionIds, has_targets, ids_by_version
 from rayflow.workflows.refresh.retention import NUM_CONTINUED, is_run_gone
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 
@@ -75,9 +76,20 @@ def plan_training(
         first_day = str(date.fromisoformat(folder.record(version).date) - timedelta(days=options.days - 1))
     needs_pairs = needs(build("loss", config.train.loss)).unit == "pairs"
     is_removed = folder.record(version).removed is not None  # an old day can be refreshed again
-    table, has_warm_up = PreferenceTable(folder.table), config.rounds.warm_up is not None
-    ids = {} if is_removed else ids_by_version(table, version, needs_pairs, first_day, has_warm_up)
-    window = frozenset(chain(*ids.values())) if first_day else None
+    table, ids = PreferenceTable(folder.table), dict[int, VersionIds]()
+    replays = bool(
+        options and options.rows == "new" and pointer and promote and promote.start_from == "service"
+    )
+    if not is_removed:
+        ids = ids_by_version(
+            folder,
+            version,
+            needs_pairs=needs_pairs,
+            first_day=first_day,
+            has_warm_up=config.rounds.warm_up is not None,
+            separates_initial=replays,
+        )
+    window = frozenset(chain(*ids.values())) if first_day and not replays else None
     rows = TrainingRows(window, tuple(sorted(ids)), sum(map(len, ids.values())))
     plan = TrainingPlan(config, rows, fingerprint({"train": config.train.identity(), "model": config.model}))
     if options is None or promote is None or pointer is None:
@@ -90,8 +102,7 @@ def plan_training(
     is_stalled = rest == 0 and periods.bit_count() == 1
     if options.accumulate and promote.start_from == "service":
         plan = replace(plan, continued=model_to_continue(folder, version, pointer, models, plan.settings))
-    if options.rows == "new" and promote.start_from == "service":
-        ids = _with_initial_version(ids, folder)
+    if replays:
         rows = new_and_replayed(
             ids,
             learned_versions(pointer, models, plan.continued),
@@ -105,7 +116,7 @@ def plan_training(
 
 
 def _with_due_warm_up(
-    plan: TrainingPlan, table: PreferenceTable, version: int, ids: dict[int, list[str]]
+    plan: TrainingPlan, table: PreferenceTable, version: int, ids: dict[int, VersionIds]
 ) -> TrainingPlan:
     """A night without a new target has no warm-up, and so one round less."""
     config, rounds = plan.config, plan.config.rounds
@@ -118,21 +129,6 @@ def _with_due_warm_up(
     budget = for_endpoints(config.budget) if num == 1 else config.budget
     config = config.model_copy(update={"rounds": rounds, "budget": budget})
     return replace(plan, config=config, notes=("No new row has a target, so there is no warm-up.",))
-
-
-def _with_initial_version(ids: dict[int, list[str]], folder: RefreshFolder) -> dict[int, list[str]]:
-    """Model 0 has learned `refresh.initial_data`, so its rows count as version 0 until they are computed again."""
-    initial, first = (
-        set(folder.day_ids(INITIAL_DAY) or ()),
-        folder.day_record(INITIAL_DAY).get("first_version", 0),
-    )
-    if not initial:
-        return ids
-    moved: dict[int, list[str]] = {}
-    for version, keys in ids.items():
-        for key in keys:
-            moved.setdefault(INITIAL if version <= first and key in initial else version, []).append(key)
-    return moved
 
 
 def model_to_continue(

@@ -7,16 +7,13 @@ Source: TiC-LM (arXiv:2504.02107), where training on new data with a fixed fract
 from __future__ import annotations
 
 import math
-from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
-from itertools import chain
 
 import numpy as np
-import pyarrow.compute as pc
 
 from rayflow.core.seeds import derive
-from rayflow.workflows.refresh.table.delta import PreferenceTable
+from rayflow.workflows.refresh.model.usable_rows import VersionIds
 
 _MIN_REPLAY = 0.25
 """The fraction of the replay that the rows of held-back nights cannot displace."""
@@ -41,38 +38,8 @@ class TrainingRows:
         return self.num_new + self.num_replayed
 
 
-def ids_by_version(
-    table: PreferenceTable,
-    version: int,
-    needs_pairs: bool,
-    first_day: str | None = None,
-    has_warm_up: bool = False,
-) -> dict[int, list[str]]:
-    """The prompts that a loss or the warm-up can learn from, by the version that computed them."""
-    usable = pc.list_value_length(pc.field("pairs" if needs_pairs else "accepted")) > 0
-    if has_warm_up:
-        usable |= _has_target()
-    if first_day is not None:
-        usable &= pc.field("date") >= first_day
-    versions, ids = table.versions_by_attempt(), defaultdict[int, list[str]](list)
-    for batch in table.batches(version, ["prompt_id", "attempt"], usable):
-        for attempt in batch["attempt"].unique():
-            own = batch["prompt_id"].filter(pc.equal(batch["attempt"], attempt))
-            ids[versions[attempt.as_py()]] += own.to_pylist()
-    return dict(ids)
-
-
-def has_targets(table: PreferenceTable, version: int, ids: Collection[str]) -> bool:
-    """Whether any of these prompts has a target."""
-    return any(batch.num_rows for batch in table.batches(version, ["prompt_id"], _has_target(), ids))
-
-
-def _has_target() -> pc.Expression:
-    return pc.field("target").is_valid() & (pc.field("target") != "")
-
-
 def new_and_replayed(
-    ids: Mapping[int, Sequence[str]],
+    ids: Mapping[int, VersionIds],
     learned: Collection[int],
     last_trained: int,
     *,
@@ -97,8 +64,14 @@ def new_and_replayed(
     budget = replay * len(new) / max(1, len(versions))
     number = math.ceil(max(_MIN_REPLAY * budget, budget - sum(len(ids[version]) for version in waiting)))
     # A row's weight is 1 / age: newer rows come from better models, and old topics must still recur.
-    by_age = [sorted(ids[version]) for version in sorted(ids.keys() & learned, reverse=True)]
-    old, ages = [*chain(*by_age)], np.repeat(np.arange(len(by_age)) + 1, [*map(len, by_age)] or 0)
-    draws = ages * np.random.default_rng(derive(seed, "replay")).exponential(size=len(old))
-    replayed = [old[place] for place in np.argsort(draws)[:number]]
+    by_age = [ids[version] for version in sorted(ids.keys() & learned, reverse=True)]
+    rng, draws = np.random.default_rng(derive(seed, "replay")), []
+    for age, old in enumerate(by_age, start=1):
+        # Each row waits an exponential time, and the earliest ones win. The gaps between a version's earliest times are
+        # exponential too, so its other rows need no draw.
+        places = rng.choice(len(old), min(number, len(old)), replace=False)
+        times = np.cumsum(age * rng.exponential(size=len(places)) / (len(old) - np.arange(len(places))))
+        draws.append(np.column_stack([times, np.full(len(places), age), places]))
+    drawn = np.concatenate(draws or [np.empty((0, 3))])
+    replayed = [by_age[int(age) - 1][int(place)] for _, age, place in drawn[np.argsort(drawn[:, 0])[:number]]]
     return TrainingRows(frozenset([*new, *replayed]), tuple(versions), len(new), len(replayed))

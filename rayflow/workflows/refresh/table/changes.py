@@ -7,7 +7,8 @@ next call for the same date, unless the configuration has changed so that its ro
 The plan is decided once, written down in the attempt's folder, and then only carried out, so that a refresh
 that is resumed after a kill does the same work even if the data files have grown meanwhile.
 
-    carried.txt    ids of rows that stay as they are
+    checked.txt    ids of the stored rows that were checked, unless all were. The others stay as they are
+    carried.txt    ids of the checked rows that stay as they are
     restored.txt   ids of rows that come back from the promoted version, where a later one had replaced them
     todo.jsonl     prompts to compute
     pending.txt    "id day" of every prompt whose row is not promoted, with the day on which it was first computed
@@ -21,7 +22,7 @@ from __future__ import annotations
 import json
 import sys
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from itertools import chain, islice
@@ -68,7 +69,7 @@ from rayflow.workflows.refresh.todo import line, read_back
 
 NEW, HELD_BACK, ROLLED_BACK, RECOMPUTE = "new", "held back", "rolled back", "recompute"
 TODO, PENDING = "todo.jsonl", "pending.txt"
-DAYS = "days.txt"
+DAYS, CHECKED = "days.txt", "checked.txt"
 EARLIER = "earlier-policies.json"
 FILES = ("carried.txt", "restored.txt", TODO, PENDING, DAYS, "dropped.jsonl")
 """What a decision is written to, beside plan.json; only TODO, PENDING and DAYS are read once its attempt is done."""
@@ -161,19 +162,15 @@ class Changes:
         self._folder = folder
         self._columns = needs_of_reward(config).columns
         self._root = RefreshFolder(config.root)
-        self._day_rows = DayRows(self._root, base.maker.day_ids() if base.maker else {})
+        self._day_rows = DayRows(self._root, base.maker.day_ids(request.replaced_days) if base.maker else {})
         self._exclusions = Exclusions(config, self._root)
         filters = self._exclusions.identity(request.pools_held_out)
         self._filters = fingerprint(filters | {"dedup": config.selects and config.refresh.dedup.identity()})
         table, earlier = base.table, request.earlier_policies
         self._is_head_of_maker = base.maker is not None and table.written(base.maker.name) == base.head
         self._resampled = oldest_off_policy(table, base.latest, recipe, earlier, request.resample)
-        self._untouched: set[str] = set()
-        self._touched: set[str] | None = None
-        if self._has_checked_rows(recipe):
-            keys = PromptKeys(config, base.head or 0)
-            self._touched = self._touched_rows(keys)
-            self._untouched = keys.ids - self._touched
+        self._num_rows = table.num_rows(base.head) if base.head else 0
+        self._touched = self._touched_rows(base.head or 0) if self._has_checked_rows(recipe) else None
         self._head = self._promoted = known_rows(
             table, base.head, recipe, self._columns, earlier, self._touched
         )
@@ -185,7 +182,7 @@ class Changes:
         self._kept: set[str] = set()
         self._todo: Counter[str] = Counter()
         self._dropped: Counter[str] = Counter()
-        self._totals = Counter(carried=len(self._untouched))
+        self._totals = Counter(carried=0 if self._touched is None else self._num_rows - len(self._head))
 
     def write(self, identity: dict[str, Any], settings: dict[str, Any]) -> dict[str, Any]:
         """Decide, and write the files; returns what plan.json holds.
@@ -206,7 +203,6 @@ class Changes:
             }
             dedup = stack.enter_context(deduplicator(self._config.prompts.train, self._config.refresh.dedup))
             kept = self._head.keys() | self._promoted.keys() if self._request.pools_held_out else ()
-            files["carried"].write("\n".join([*self._untouched, ""]))
             items = self._exclusions.applied(self._prompts(), kept)
             for item in self._announced(items, dedup) if self._config.selects and self._head else items:
                 failure = item if isinstance(item, Failure) else None
@@ -225,7 +221,10 @@ class Changes:
                 self._totals[where] += 1
                 self._kept.add(item.prompt_id)
             files["days"].writelines(self._day_rows.lines())
-        if not (self._kept or self._untouched) and self._request.days.sources:
+        if self._touched is not None:
+            with replacing(self._folder / CHECKED) as path:
+                path.write_text("".join(f"{key}\n" for key in self._head), encoding="utf-8")
+        if not (self._kept or self._totals["carried"]) and self._request.days.sources:
             raise DataError(
                 f"{self._config.prompts.train.name} holds no usable prompt: {dict(self._dropped)}."
             )
@@ -247,28 +246,28 @@ class Changes:
         recipes = {each.recipe for each in Tallies(self._root).of(base.head)}
         return not any(is_outdated(each, recipe, self._request.earlier_policies) for each in recipes)
 
-    def _touched_rows(self, keys: PromptKeys) -> set[str]:
+    def _touched_rows(self, head: int) -> set[str]:
         """The stored prompts that tonight's data has, has lost or may duplicate, and those that are not promoted."""
-        base, request, touched = self._base, self._request, set(self._resampled)
+        base, request, table = self._base, self._request, self._base.table
 
-        def new_prompts() -> Iterator[Prompt]:
+        def prompts() -> Iterator[Prompt]:
             rows = (row for day, source in request.days.sources.items() for row in self._rows(day, source))
-            owed = (row for row in self._last_todo(len(keys.ids)) if row.prompt_id not in keys.ids)
-            for row in chain(rows, owed):
-                if isinstance(row, Prompt) and row.prompt_id in keys.ids:
-                    touched.add(row.prompt_id)
-                elif isinstance(row, Prompt) and self._config.selects:
-                    yield row
+            return (row for row in chain(rows, self._last_todo()) if isinstance(row, Prompt))
 
-        touched |= keys.lookalikes(new_prompts())
-        touched |= keys.missing() if self._config.selects else set()
+        ids = {row.prompt_id for row in prompts()}
+        stored = table.ids(head, among=ids)
+        touched = stored | self._resampled
+        if self._config.selects and ids != stored:
+            new = (row for row in prompts() if row.prompt_id not in stored)
+            touched |= PromptKeys(self._config, head).lookalikes(new)
         # Only a row that was computed on a day or later can have that day's votes.
         days = [request.date, *(request.replaced_days if self._config.source == "given" else ())]
-        touched |= base.table.ids(keys.version, pc.field("date") >= min(days))
-        if (latest := base.latest or 0) != keys.version:
-            later = [name for name, version in base.table.versions_by_attempt().items() if version > latest]
-            touched |= base.table.ids(keys.version, pc.field("attempt").isin(later))
-            touched |= base.table.ids(latest) - keys.ids
+        touched |= table.ids(head, pc.field("date") >= min(days))
+        if (latest := base.latest or 0) != head:
+            later = [name for name, version in table.versions_by_attempt().items() if version > latest]
+            files = table.data_files(head).keys() - table.data_files(latest).keys()
+            touched |= table.ids(head, pc.field("attempt").isin(later), files=files)
+            touched |= table.lost_ids(latest, head)
         return touched | self._day_rows.removed(request.replaced_days)
 
     def _is_stored(self, prompt: Prompt) -> bool:
@@ -425,15 +424,14 @@ class Changes:
                     self._undone_ids.add(prompt.prompt_id)
                 yield prompt
         written = base.maker and base.table.written(base.maker.name)
-        for prompt in self._without_own_days(self._last_todo(len(self._head) + len(self._untouched))):
-            key = prompt.prompt_id
-            if not (key in seen or key in self._untouched or base.is_discarded(key, written or 0)):
+        for prompt in self._without_own_days(self._last_todo()):
+            if not (prompt.prompt_id in seen or base.is_discarded(prompt.prompt_id, written or 0)):
                 yield prompt
 
-    def _last_todo(self, num_rows: int) -> Iterator[Prompt]:
+    def _last_todo(self) -> Iterator[Prompt]:
         """What the last night was to compute, unless the head is its version and these rows are all that it wanted."""
         maker = self._base.maker
-        is_complete = maker is not None and self._is_head_of_maker and num_rows == maker.num_wanted
+        is_complete = maker is not None and self._is_head_of_maker and self._num_rows == maker.num_wanted
         return iter(()) if maker is None or is_complete or not maker.todo.exists() else read_back(maker.todo)
 
     def _counts(self) -> dict[str, Any]:
@@ -523,9 +521,11 @@ class Attempt:
         """Nothing is left to do."""
         write_json(self.folder / "done.json", result)
 
-    def carried(self) -> list[str]:
-        """Ids of the rows that stay."""
-        return read_ids(self.folder / "carried.txt")
+    def removed(self, table: PreferenceTable) -> set[str]:
+        """Ids of the head's rows that do not stay as they are."""
+        path = self.folder / CHECKED
+        checked = set(read_ids(path)) if path.exists() else table.ids(table.head)
+        return checked.difference(read_ids(self.folder / "carried.txt"))
 
     def restored(self) -> list[str]:
         """Ids of the rows that come back."""
@@ -536,18 +536,19 @@ class Attempt:
         """The days whose data it has read."""
         return self._planned["days"]
 
-    def day_ids(self) -> dict[str, list[str]]:
-        """By day, the rows of its file; empty where retention has removed the list."""
+    def day_ids(self, days: Collection[str]) -> dict[str, list[str]]:
+        """For each of these days that it has read, the rows of its file; empty after retention."""
         path, ids = self.folder / DAYS, defaultdict[str, list[str]](list)
-        if not path.exists():
+        if not path.exists() or not (own := [day for day in self._planned["replaced_days"] if day in days]):
             return {}
         for key, day in map(str.split, path.read_text(encoding="utf-8").splitlines()):
             ids[day].append(key)
-        return {day: ids[day] for day in self._planned["replaced_days"]}
+        return {day: ids[day] for day in own}
 
     def finish_days(self, folder: RefreshFolder, version: int) -> None:
         """The night's own day last: while it is not done, a second call finishes the others."""
-        plan, ids = self.plan or {"days": [self.name[:10]], "stamps": {}}, self.day_ids()
+        plan: dict[str, Any] = self.plan or {"days": [self.name[:10]], "stamps": {}}
+        ids = self.day_ids(plan["days"])
         for day in plan["days"]:
             folder.finish_day(day, version, plan["stamps"].get(day, {}), ids.get(day))
 

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import wraps
-from itertools import groupby, islice
+from itertools import groupby
 from operator import itemgetter
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
@@ -52,8 +52,10 @@ from rayflow.storage.bucket.outage import Attempts
 from rayflow.storage.bucket.path import Bucket
 from rayflow.storage.files import replacing, sync
 from rayflow.storage.paths import Place, names_in
+from rayflow.workflows.refresh.folder import SUMMARIES
 from rayflow.workflows.refresh.table.examples import group_columns
 from rayflow.workflows.refresh.table.recipe import STAGES, Recipe
+from rayflow.workflows.refresh.table.row_index import RowIndex
 
 BATCH_ROWS = 256
 """A row is a whole group, tens of kilobytes: this bounds what is held while a version is read."""
@@ -73,6 +75,7 @@ FILE_ROWS = 8 * GROUP_ROWS
 Partition = tuple[str, ...]
 
 _PARTITION = itemgetter(1)
+_KEPT_SECONDS = 30
 
 
 Arguments = ParamSpec("Arguments")
@@ -119,10 +122,11 @@ def _retried(
 
 
 class PreferenceTable:
-    """The table in a folder; every call looks at the log anew."""
+    """The table in a folder; every call looks at the log anew, unless it only reads the rows of a version."""
 
     def __init__(self, folder: Place) -> None:
         self.folder = folder
+        self._last_read: tuple[int, float, Any] | None = None
 
     @_retried
     def create(self) -> None:
@@ -172,7 +176,7 @@ class PreferenceTable:
             version: which.
             columns: names, or `FILE`; all if None. No other column is read from disk.
             where: only rows for which this holds.
-            ids: only the rows of these prompts. Of row groups without any, nothing but the ids is read.
+            ids: only the rows of these prompts. Row groups without any are not read.
             files: only the rows of these `data_files`.
 
         Raises:
@@ -186,7 +190,7 @@ class PreferenceTable:
         while True:
             try:
                 seen = 0  # after an outage the scan starts over, in the same order
-                for batch in _scan(data, names, where, ids):
+                for batch in self._scan(data, names, where, ids):
                     seen += batch.num_rows
                     if seen > given:
                         attempts = Attempts(str(self.folder))
@@ -201,12 +205,38 @@ class PreferenceTable:
             except Exception as error:
                 _wait_after(error, self.folder, attempts)
 
+    def _scan(
+        self, data: Any, names: list[str], where: pc.Expression | None, ids: Collection[str] | None
+    ) -> Iterator[pa.RecordBatch]:
+        """Arrow's own filter of ids would read every column of every row, and search the ids for each row group."""
+        size = GROUP_ROWS if names == ["prompt_id"] else BATCH_ROWS
+        settings = {"filter": where, "batch_size": size, "batch_readahead": 1, "fragment_readahead": 1}
+        if ids is None:
+            yield from data.to_batches(columns=names, **settings)
+        elif wanted := set(ids):
+            part = _of_files(data, self._index(data).row_groups_with(wanted))
+            for batch in part.to_batches(columns=list({*names, "prompt_id"}), **settings):
+                is_wanted = [key in wanted for key in batch["prompt_id"].to_pylist()]
+                yield batch.select(names).filter(pa.array(is_wanted, pa.bool_()))
+
+    def _index(self, data: Any) -> RowIndex:
+        return RowIndex(self.folder.parent / SUMMARIES / "ids.parquet", list(data.get_fragments()))
+
     def ids(
-        self, version: int, where: pc.Expression | None = None, files: Collection[str] | None = None
+        self,
+        version: int,
+        where: pc.Expression | None = None,
+        among: Collection[str] | None = None,
+        files: Collection[str] | None = None,
     ) -> set[str]:
         """The prompts of some `batches`."""
-        batches = self.batches(version, ["prompt_id"], where, files=files)
+        batches = self.batches(version, ["prompt_id"], where, among, files)
         return {key for batch in batches for key in batch[0].to_pylist()}
+
+    def lost_ids(self, old: int, new: int) -> set[str]:
+        """The prompts of one version that another lacks. The files that both have cannot hold any."""
+        before, after = self.data_files(old).keys(), self.data_files(new).keys()
+        return self.ids(old, files=before - after) - self.ids(new, files=after - before)
 
     def prompts(
         self, version: int, ids: Collection[str] | None = None, files: Collection[str] | None = None
@@ -218,6 +248,13 @@ class PreferenceTable:
 
     @_retried
     def _dataset(self, version: int) -> Any:
+        """The last one is kept, for callers that read file by file. A bucket's credentials expire, so not for long."""
+        last = self._last_read
+        if last is None or last[0] != version or time.monotonic() - last[1] > _KEPT_SECONDS:
+            last = self._last_read = version, time.monotonic(), self._opened_dataset(version)
+        return last[2]
+
+    def _opened_dataset(self, version: int) -> Any:
         # deltalake's own file system goes through Python, which costs milliseconds for each of a year's files.
         is_local = not isinstance(self.folder, Bucket)
         files = SubTreeFileSystem(str(self.folder.absolute()), LocalFileSystem()) if is_local else None
@@ -260,16 +297,16 @@ class PreferenceTable:
 
     def replace(
         self,
-        carried: Collection[str] | None,
+        removed: Collection[str],
         rows: Iterable[pa.Table],
         attempt: str,
         source: int | None = None,
     ) -> int:
-        """Make a version of the table that holds the rows of these prompts as they are, and `rows`; nothing else.
+        """Make a version of the table without some rows, and with new ones.
 
         Args:
-            carried: ids of the prompts whose rows stay; None for all.
-            rows: new rows, of other prompts.
+            removed: ids of the prompts whose rows go.
+            rows: new rows, of prompts whose rows do not stay.
             attempt: the marker that goes with it, and a part of the new files' names.
             source: the version whose rows stay; None is the newest. Its files are added again, not copied.
 
@@ -285,16 +322,16 @@ class PreferenceTable:
         writer = PartWriter(self.folder, attempt)
         present = _parts(table)
         offered = present if source is None else _parts(self._open(source))
-        files = [(path, part.partition) for path, part in offered.items()]
-        left = [] if carried is None else keep_rows(self.folder, files, carried, writer)
-        staying = offered.keys() - {path for path, _ in left}
+        paths = self._files_with(table.version() if source is None else source, removed)
+        keep_rows(self.folder, [(path, offered[path].partition) for path in paths], removed, writer)
+        staying = offered.keys() - paths
         writer.write(rows)
         now = now_ms()
         added = [
             delta.transaction.AddAction(p.path, p.size, p.values, now, True, p.stats)
             for p in (*(offered[path] for path in sorted(staying - present.keys())), *writer.close())
         ]
-        removed = [
+        gone = [
             delta.transaction.RemoveAction(path, True, now, None, part.values)
             for path, part in present.items()
             if path not in staying
@@ -305,10 +342,19 @@ class PreferenceTable:
             app_transactions=[marker],
             max_commit_retries=0,  # the entry goes right after the version that was read, or nowhere
         )
-        self._commit(table.version(), [*added, *removed], properties, attempt)
+        self._commit(table.version(), [*added, *gone], properties, attempt)
         version = self.written(attempt)
         assert version is not None
+        self._store_index(version)
         return version
+
+    def _files_with(self, version: int, ids: Collection[str]) -> list[str]:
+        batches = self.batches(version, [FILE], ids=ids)
+        return sorted({path for batch in batches for path in batch[0].unique().to_pylist()})
+
+    @_retried
+    def _store_index(self, version: int) -> None:
+        self._index(self._dataset(version)).store()
 
     @_retried
     def _commit(self, after: int, actions: list[Any], properties: Any, attempt: str) -> None:
@@ -387,34 +433,6 @@ class PreferenceTable:
             if _is_store_error(error):
                 raise
             raise ArtifactError(f"{self.folder} has no version {version} ({error}).") from error
-
-
-def _scan(
-    data: Any, names: list[str], where: pc.Expression | None, ids: Collection[str] | None
-) -> Iterator[pa.RecordBatch]:
-    """Arrow's own filter of ids would read every column of every row, and search the ids for each row group."""
-    size = GROUP_ROWS if names == ["prompt_id"] else BATCH_ROWS
-    settings = {"filter": where, "batch_size": size, "batch_readahead": 1, "fragment_readahead": 1}
-    if ids is None:
-        yield from data.to_batches(columns=names, **settings)
-    elif wanted := set(ids):
-        columns = list({*names, "prompt_id"})
-        for batch in _row_groups_with(data, wanted).to_batches(columns=columns, **settings):
-            is_wanted = [key in wanted for key in batch["prompt_id"].to_pylist()]
-            yield batch.select(names).filter(pa.array(is_wanted, pa.bool_()))
-
-
-def _row_groups_with(data: Any, ids: set[str]) -> Any:
-    """The part of a dataset that has these prompts."""
-    files = []
-    scanned = data.scanner(columns=["prompt_id"]).scan_batches()
-    for _, parts in groupby(scanned, key=lambda each: each.fragment.path):
-        batches, (file, *_) = zip(*parts, strict=True)
-        if not ids.isdisjoint(own := pa.Table.from_batches(batches)[0].to_pylist()):
-            rows = iter(own)
-            groups = [each.id for each in file.row_groups if ids & set(islice(rows, each.num_rows))]
-            files.append(file.subset(row_group_ids=groups))
-    return _of_files(data, files)
 
 
 def _of_files(data: Any, files: list[Any]) -> Any:
@@ -676,21 +694,17 @@ def _flush(file: _Open) -> None:
 
 
 def keep_rows(
-    folder: Place, files: Iterable[tuple[str, Partition]], carried: Collection[str], writer: PartWriter
-) -> list[tuple[str, Partition]]:
-    """Leave files alone whose rows all stay, and copy what stays of the others.
+    folder: Place, files: Iterable[tuple[str, Partition]], removed: Collection[str], writer: PartWriter
+) -> None:
+    """Copy the rows that stay of some data files.
 
     Args:
         folder: the table's.
-        files: its data files, path and partition.
-        carried: ids of the rows that stay.
+        files: the path and the partition of each.
+        removed: ids of the rows that go.
         writer: where the copies go.
-
-    Returns:
-        The files that are to be left behind.
     """
-    wanted = set(carried)  # Arrow's `is_in` would hash them all again for each file
-    left: list[tuple[str, Partition]] = []
+    unwanted = set(removed)  # Arrow's `is_in` would hash them all again for each file
     for partition, group in groupby(sorted(files, key=_PARTITION), key=_PARTITION):
         for path, _ in group:
             with (
@@ -698,14 +712,10 @@ def keep_rows(
                 pq.ParquetFile(source, page_checksum_verification=True) as file,
             ):
                 ids = file.read(columns=["prompt_id"]).column("prompt_id").to_pylist()
-                if wanted.issuperset(ids):
-                    continue
-                left.append((path, partition))
-                if not wanted.isdisjoint(ids):
-                    writer.write(_rest(file, partition, pa.array([key in wanted for key in ids])))
+                if not unwanted.issuperset(ids):
+                    writer.write(_rest(file, partition, pa.array([key not in unwanted for key in ids])))
         # Or a table of years would have a file and waiting rows open for each of its days.
         writer.finish(partition)
-    return left
 
 
 def _rest(file: pq.ParquetFile, partition: Partition, stays: pa.Array) -> Iterable[pa.Table]:

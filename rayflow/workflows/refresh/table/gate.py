@@ -440,7 +440,7 @@ def examine(
             before=reference.measures(),
             version=baseline.version,
             distances={scope: each.distance for scope, each in compared.items() if each},
-            lost=_num_lost(table, baseline.version, version) / max(1, before.rows),
+            lost=len(table.lost_ids(baseline.version, version)) / max(1, before.rows),
             reward_changed=last.reward != tried.recipe.reward,
             is_retrained=_has_other_weights((baseline.settings or {}).get("reward", {}), tried.reward),
             model_changed=tried.recipe.changed_part(replace(last, policy=policy)) == "policy",
@@ -516,9 +516,3 @@ def _needs_rescoring(options: GateOptions, seen: Evidence) -> bool:
 def _part(found: Measures, whole: Measures) -> Measures | None:
     """The new rows, where looking at them says something that the whole table does not."""
     return found if 0 < found.rows < whole.rows else None
-
-
-def _num_lost(table: PreferenceTable, old: int, new: int) -> int:
-    """The prompts of one version that another lacks. The files that both have cannot hold any."""
-    before, after = table.data_files(old).keys(), table.data_files(new).keys()
-    return len(table.ids(old, files=before - after) - table.ids(new, files=after - before))

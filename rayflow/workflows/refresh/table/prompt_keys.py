@@ -1,22 +1,19 @@
 """Hashes of the stored prompts, by which a night finds those that its new prompts may duplicate without reading them.
 
-Each night adds a Parquet file with its own prompts' keys. The files are a cache: missing keys are computed again, and
-other settings of the deduplication get another directory.
+Each data file has an Arrow file with its prompts' keys, in sorted order. The files are a cache: missing keys are
+computed again, and other settings of the deduplication get another directory.
 """
 
 from __future__ import annotations
 
-import secrets
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from contextlib import suppress
-from functools import cached_property
-from itertools import islice
+from itertools import filterfalse
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from rayflow.config.refresh import RefreshConfig
 from rayflow.core.rows import Prompt
@@ -24,49 +21,35 @@ from rayflow.sources.dedup import MAX_CANDIDATES, DedupOptions, DuplicateKeys, e
 from rayflow.sources.read import boilerplate_of
 from rayflow.storage.artifact import fingerprint
 from rayflow.storage.files import replacing
-from rayflow.storage.paths import Place, delete, names_in
+from rayflow.storage.paths import delete, names_in
 from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.table.delta import PreferenceTable
-
-_SCHEMA = pa.schema([("prompt_id", pa.string()), ("keys", pa.list_(pa.int64()))])
-_GROUP_ROWS = 16_384
 
 
 class PromptKeys:
     """The `DuplicateKeys` of the prompts in one version of a table."""
 
     def __init__(self, config: RefreshConfig, version: int) -> None:
-        folder = RefreshFolder(config.root)
-        self._root, self._table, self.version = folder.prompt_keys, PreferenceTable(folder.table), version
+        self._root = RefreshFolder(config.root)
+        self._table, self._version = PreferenceTable(self._root.table), version
         # A table of answers or pairs is not deduplicated. It only keeps its prompts out of the held-out rows.
         options = config.refresh.dedup if config.selects else DedupOptions(near=None)
         self._keys = DuplicateKeys(options, boilerplate_of(config.prompts.train))
-        self._folder = self._root / fingerprint(self._keys.identity())[:16]
-
-    @cached_property
-    def ids(self) -> set[str]:
-        """Of all rows of the version."""
-        return self._table.ids(self.version)
-
-    def missing(self) -> set[str]:
-        """The rows whose keys are not stored."""
-        return self.ids.difference(*(batch[0].to_pylist() for batch in self._batches("prompt_id")))
+        self._folder = self._root.prompt_keys / fingerprint(self._keys.identity())[:16]
+        self._files = self._files_of(version)
 
     def update(self) -> None:
-        """Store the missing keys."""
-        if not (missing := self.missing()):
-            return
-        for name in set(names_in(self._root)) - {self._folder.name}:
-            delete(self._root / name)
+        """Store the missing keys, and delete those that neither the newest nor the promoted version needs."""
+        for name in set(names_in(self._root.prompt_keys)) - {self._folder.name}:
+            delete(self._root.prompt_keys / name)
+        stored = set(names_in(self._folder))
         self._folder.mkdir(parents=True, exist_ok=True)
-        prompts = self._table.prompts(self.version, missing)
-        rows = ({"prompt_id": each.prompt_id, "keys": self._keys(each)} for each in prompts)
-        with (
-            replacing(self._folder / f"{self.version:08d}-{secrets.token_hex(4)}.parquet") as path,
-            pq.ParquetWriter(path, _SCHEMA, use_dictionary=False, compression="none") as writer,
-        ):
-            while group := list(islice(rows, _GROUP_ROWS)):
-                writer.write_table(pa.Table.from_pylist(group, _SCHEMA))
+        for name in filterfalse(self._is_whole, self._files):
+            rows = self._computed(name, stored - self._files.keys())
+            with replacing(self._folder / name) as path, pa.ipc.new_file(path, rows.schema) as writer:
+                writer.write_batch(rows)
+        for name in stored.difference(*map(self._files_of, {self._table.head, self._root.latest or 0})):
+            (self._folder / name).unlink(missing_ok=True)
 
     def lookalikes(self, prompts: Iterable[Prompt]) -> set[str]:
         """The rows that share a key with one of these prompts."""
@@ -78,25 +61,53 @@ class PromptKeys:
         found = self._holders(set(map(exact_key, prompts)))
         return [each for each in prompts if exact_key(each) not in found]
 
+    def _files_of(self, version: int) -> dict[str, str]:
+        """The data files, by the names of their keys' files. The names of one partition begin alike."""
+        paths = (path.rpartition("/") for path in sorted(self._table.data_files(version)))
+        return {
+            f"{fingerprint({'partition': partition})[:8]}-{name}.arrow": f"{partition}/{name}"
+            for partition, _, name in paths
+        }
+
     def _holders(self, keys: set[int]) -> dict[int, list[str]]:
         """By key, the first rows that have it. A long instruction gives some keys to a large part of the table."""
         found: dict[int, list[str]] = defaultdict(list)
         wanted, room = np.array(sorted(keys), np.int64), np.full(len(keys), MAX_CANDIDATES)
-        for batch in self._batches("prompt_id", "keys") if keys else ():
-            own = batch["keys"].flatten().to_numpy()
-            places = np.searchsorted(wanted, own).clip(max=len(wanted) - 1)
-            is_hit = (wanted[places] == own) & (room[places] > 0)
-            ids = batch["prompt_id"].take(pc.list_parent_indices(batch["keys"]).filter(is_hit))
-            for place, name in zip(places[is_hit].tolist(), ids.to_pylist(), strict=True):
-                if room[place] and name in self.ids:
-                    room[place] -= 1
-                    found[int(wanted[place])].append(name)
+        for name in self._files if keys else ():
+            if (rows := self._read(name)) is None:
+                rows = self._computed(name)
+            first, end = (np.searchsorted(rows["key"].to_numpy(), wanted, side) for side in ("left", "right"))
+            counts = np.minimum(end - first, room)
+            for place in np.flatnonzero(counts):
+                found[int(wanted[place])] += rows["prompt_id"].slice(first[place], counts[place]).to_pylist()
+            room -= counts
         return found
 
-    def _batches(self, *columns: str) -> Iterator[pa.RecordBatch]:
-        for path in self._files():
-            with path.open("rb") as file, suppress(pa.ArrowInvalid):  # its rows count as missing
-                yield from pq.ParquetFile(file).iter_batches(_GROUP_ROWS, columns=columns)
+    def _computed(self, name: str, others: Iterable[str] = ()) -> pa.RecordBatch:
+        """The keys of a data file.
 
-    def _files(self) -> list[Place]:
-        return [self._folder / name for name in sorted(names_in(self._folder)) if not name.startswith(".")]
+        A changed row makes the table copy the rest of its file. The copies take their keys from the `others`.
+        """
+        prompts = {
+            each.prompt_id: each for each in self._table.prompts(self._version, files=[self._files[name]])
+        }
+        known: dict[str, list[int]] = {}
+        for rows in filter(None, (self._read(each) for each in others if each[:8] == name[:8])):
+            own = pa.table(rows.filter(pc.is_in(rows["prompt_id"], pa.array(prompts.keys()))))
+            known |= zip(
+                *own.group_by("prompt_id").aggregate([("key", "list")]).to_pydict().values(), strict=True
+            )
+        keys = {key: known.get(key) or self._keys(each) for key, each in prompts.items()}
+        lists = pa.array(keys.values(), pa.list_(pa.int64()))
+        ids = pa.DictionaryArray.from_arrays(lists.value_parent_indices().cast(pa.int32()), [*keys])
+        return pa.record_batch({"key": lists.flatten(), "prompt_id": ids}).sort_by("key")
+
+    def _is_whole(self, name: str) -> bool:
+        with suppress(FileNotFoundError, pa.ArrowInvalid), (self._folder / name).open("rb") as file:
+            return pa.ipc.open_file(file).num_record_batches == 1
+        return False
+
+    def _read(self, name: str) -> pa.RecordBatch | None:
+        with suppress(FileNotFoundError, pa.ArrowInvalid):
+            return pa.ipc.open_file((self._folder / name).read_bytes()).get_batch(0)
+        return None

@@ -40,3 +40,11 @@ def test_the_replay_reaches_every_day_and_favours_recent_ones():
     days = Counter(key.split("-")[0] for seed in range(40) for key in chosen(ids, learned, 10, seed).ids)
     assert days["11"] == 800 == days.total() / 2 and days["10"] > 4 * days["1"] > 0
     assert chosen(ids, learned, 10, replay=0).ids == set(ids[11])
+
+
+def test_a_row_is_replayed_with_a_weight_of_one_over_its_age():
+    ids = table([60, 10, 1])
+    draws = (key for seed in range(2000) for key in chosen(ids, {1, 2}, 2, seed).ids)
+    days = Counter(key.split("-")[0] for key in draws)
+    assert days["2"] / 2000 == pytest.approx(10 / (10 + 60 / 2), abs=0.04)
+    assert chosen(ids, {1, 2}, 2, replay=100).ids == {key for own in ids.values() for key in own}

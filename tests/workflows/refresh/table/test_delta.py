@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+import zlib
 from pathlib import Path
 
 import pyarrow as pa
@@ -45,7 +46,7 @@ def held(table: PreferenceTable, version: int | None = None) -> dict[str, str]:
 
 def test_a_version_holds_what_stays_and_what_comes_in_and_nothing_else(table: PreferenceTable) -> None:
     first = table.replace([], [rows(["a", "b", "c"], "2026-11-01-1")], "2026-11-01-1")
-    second = table.replace(["a"], [rows(["b", "d"], "2026-11-02-1")], "2026-11-02-1")
+    second = table.replace(["b", "c"], [rows(["b", "d"], "2026-11-02-1")], "2026-11-02-1")
     assert held(table, first) == dict.fromkeys("abc", "2026-11-01-1")
     assert held(table, second) == {"a": "2026-11-01-1", "b": "2026-11-02-1", "d": "2026-11-02-1"}
     assert table.num_rows(second) == 3
@@ -60,7 +61,7 @@ def test_copying_what_stays_keeps_no_file_of_another_day_open(
 ) -> None:
     days = [f"2026-10-{day:02d}-1" for day in range(1, 13)]
     for i, day in enumerate(days):
-        table.replace([f"{kind}{j}" for j in range(i) for kind in "ab"], [rows([f"a{i}", f"b{i}"], day)], day)
+        table.replace([], [rows([f"a{i}", f"b{i}"], day)], day)
     most, begin = 0, table_module.PartWriter._begin
 
     def counted(writer: table_module.PartWriter, partition: table_module.Partition) -> object:
@@ -69,7 +70,7 @@ def test_copying_what_stays_keeps_no_file_of_another_day_open(
         return begin(writer, partition)
 
     monkeypatch.setattr(table_module.PartWriter, "_begin", counted)
-    last = table.replace([f"a{i}" for i in range(12)], [], "2026-11-01-1")
+    last = table.replace([f"b{i}" for i in range(12)], [], "2026-11-01-1")
     assert held(table, last) == {f"a{i}": day for i, day in enumerate(days)}
     assert most == 1
 
@@ -94,7 +95,7 @@ def test_files_are_bounded_and_those_without_a_change_are_not_touched(
     table.replace([], shards, "2026-11-01-1")
     before = {path: path.stat().st_mtime_ns for path in table.folder.rglob("*.parquet")}
     assert len(before) >= 5 and sorted(held(table)) == ids
-    table.replace(ids[1:], [rows(["new"], "2026-11-02-1")], "2026-11-02-1")
+    table.replace(ids[:1], [rows(["new"], "2026-11-02-1")], "2026-11-02-1")
     assert sorted(held(table)) == sorted([*ids[1:], "new"])
     after = {path: path.stat().st_mtime_ns for path in table.folder.rglob("*.parquet")}
     assert before.items() <= after.items() and len(after) == len(before) + 2
@@ -115,11 +116,19 @@ def test_rows_are_found_by_their_ids_in_any_row_group(table, monkeypatch, number
     assert found(pc.list_value_length(pc.field("rewards")) > 2) == []
 
 
+def test_two_ids_with_one_checksum_are_told_apart(table) -> None:
+    assert zlib.crc32(b"plumless") == zlib.crc32(b"buckeroo")
+    first = table.replace([], [rows(["plumless", "a"], "2026-11-01-1")], "2026-11-01-1")
+    assert table.ids(first, among=["buckeroo", "a"]) == {"a"}
+    second = table.replace(["buckeroo"], [], "2026-11-02-1")
+    assert table.data_files(second) == table.data_files(first)
+
+
 def test_a_reader_of_a_version_does_not_notice_the_next_one(table: PreferenceTable) -> None:
     first = table.replace([], [rows([f"p{i}" for i in range(600)], "2026-11-01-1")], "2026-11-01-1")
     reading = table.batches(first, ["prompt_id"])
     seen = next(reading).column("prompt_id").to_pylist()
-    table.replace(["p0"], [rows(["new"], "2026-11-02-1")], "2026-11-02-1")
+    table.replace([f"p{i}" for i in range(1, 600)], [rows(["new"], "2026-11-02-1")], "2026-11-02-1")
     seen += [key for batch in reading for key in batch.column("prompt_id").to_pylist()]
     assert sorted(seen) == sorted(f"p{i}" for i in range(600))
 
@@ -129,11 +138,11 @@ def test_of_two_writers_that_start_from_one_version_the_second_is_refused(
 ) -> None:
     table.replace([], [rows(["a"], "2026-11-01-1")], "2026-11-01-1")
     late = table._open()
-    table.replace(["a"], [rows(["b"], "2026-11-02-1")], "2026-11-02-1")
+    table.replace([], [rows(["b"], "2026-11-02-1")], "2026-11-02-1")
     with monkeypatch.context() as patch:
         patch.setattr(PreferenceTable, "_open", lambda *_: late)
         with pytest.raises(BusyError, match="Another process wrote"):
-            table.replace(["a"], [rows(["c"], "2026-11-02-2")], "2026-11-02-2")
+            table.replace([], [rows(["c"], "2026-11-02-2")], "2026-11-02-2")
     assert held(table) == {"a": "2026-11-01-1", "b": "2026-11-02-1"}
 
 

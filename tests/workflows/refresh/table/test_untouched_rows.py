@@ -3,10 +3,12 @@
 import json
 from pathlib import Path
 
+import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
 import rayflow
+from rayflow.sources.dedup import DuplicateKeys
 from rayflow.workflows.refresh import todo
 from rayflow.workflows.refresh.table import answers, changes
 from rayflow.workflows.refresh.table.delta import PreferenceTable
@@ -94,14 +96,15 @@ def test_the_night_after_a_held_back_version_decides_the_same(stored, tmp_path, 
 @pytest.mark.parametrize("damage", [Path.unlink, lambda path: path.write_text("cut")], ids=["gone", "cut"])
 def test_a_table_without_its_caches_finds_the_duplicates_and_makes_them_again(stored, damage):
     tallies = stored.root.summaries / "tallies.parquet"
-    for path in (tallies, *stored.root.prompt_keys.glob("*/*.parquet")):
+    for path in (*stored.root.summaries.iterdir(), *stored.root.prompt_keys.glob("*/*")):
         damage(path)
     write(stored, f"{LONG} too", "PARIS", "Rome")
     assert stored.run(DAYS[1], KEEP) == 0
     assert counts_of(stored)["dropped"] == {"near-duplicate prompt": 1, "duplicate after normalisation": 1}
     assert stored.root.record(stored.root.latest).measures["whole"]["rows"] == 23
     assert len(pq.read_table(tallies)) == 2
-    assert len(pq.read_table(max(stored.root.prompt_keys.glob("*/*.parquet")))) == 23
+    keys = [pa.ipc.open_file(path).read_all() for path in stored.root.prompt_keys.glob("*/*")]
+    assert sorted(len(each["prompt_id"].unique()) for each in keys) == [1, 22]
 
 
 @pytest.mark.long
@@ -140,3 +143,27 @@ def test_a_night_that_trains_knows_the_old_labels_and_held_out_rows_without_read
     assert json.loads(path.read_text())["expect"]["labels"] == ["blue", "green", "red"]
     assert [each.total for each in counted] == [6]
     assert sum(f"test {DAYS[0]}" in row for row in parsed) == 4
+
+
+@pytest.mark.long
+def test_a_night_opens_no_data_file_that_it_does_not_concern(stored):
+    (path,) = stored.root.table.glob("date=*/*/*.parquet")
+    whole = path.read_bytes()
+    path.write_bytes(bytes(len(whole)))
+    write(stored, "Rome", "Oslo")
+    assert stored.run(DAYS[1], KEEP) == 0
+    path.write_bytes(whole)
+    assert len(stored.rows()) == 24 and counts_of(stored)["carried"] == 22
+
+
+@pytest.mark.long
+def test_the_copied_rows_of_a_changed_file_keep_their_keys(stored, monkeypatch):
+    hashed, keys = set(), DuplicateKeys.__call__
+    monkeypatch.setattr(DuplicateKeys, "__call__", lambda self, row: hashed.add(row.text) or keys(self, row))
+    write(stored, prompt="What is 4 like?", target="It is even.")
+    assert stored.run(DAYS[1], KEEP) == 0
+    assert "What is 4 like?" in hashed and LONG not in hashed
+    assert len(list(stored.root.prompt_keys.glob("*/*"))) == 2
+    write(stored, f"{LONG} too", "PARIS", "Rome")
+    assert stored.run(DAYS[2], KEEP) == 0
+    assert counts_of(stored)["dropped"] == {"near-duplicate prompt": 1, "duplicate after normalisation": 1}
