@@ -211,7 +211,7 @@ class Training:
         """The copy that the training reads."""
         table, record = PreferenceTable(self._folder.table), self._folder.record(self._version)
         try:
-            export(table, record, self._groups, "groups", self._rows())
+            export(table, record, self._groups, "groups", self._rows(), self.plan.rows.ids)
         except OSError:
             if not self._groups.exists():  # another call was faster, with the same rows
                 raise

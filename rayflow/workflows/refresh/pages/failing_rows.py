@@ -51,7 +51,7 @@ class FailingRows:
 
 
 def failing_rows(table: PreferenceTable, version: int, found: Findings) -> tuple[FailingRows, ...]:
-    """One pass over the version for each kind of failed check, holding `NUM_ROWS` rows. Nothing where it passed."""
+    """One pass over the new rows for each kind of failed check, holding `NUM_ROWS` rows. Nothing where it passed."""
     failed = [each for each in found.verdicts if not each.passed]
     baseline = found.evidence.version
     orders: dict[tuple[str, str | None], tuple[Callable[[Row], float], list[str]]] = {}
@@ -59,10 +59,9 @@ def failing_rows(table: PreferenceTable, version: int, found: Findings) -> tuple
         if order := _order(verdict, found):
             day = None if verdict.scope in ("whole", "fresh") else verdict.scope
             orders.setdefault((order[0], day), (order[1], []))[1].append(verdict.check)
-    known = _values(table, baseline, "attempt") if orders and baseline is not None else set()
     groups = []
     for (what, day), (key, checks) in orders.items():
-        new = (r for r in _rows(table, version) if r["attempt"] not in known and day in (None, r["date"]))
+        new = (row for row in _new_rows(table, version, baseline or 0) if day in (None, row["date"]))
         rows, title = (
             heapq.nsmallest(NUM_ROWS, new, key),
             f"New rows{f' of {day}' if day else ''} with {what}",
@@ -71,8 +70,7 @@ def failing_rows(table: PreferenceTable, version: int, found: Findings) -> tuple
             rows, title = heapq.nsmallest(NUM_ROWS, _rows(table, version), key), f"Rows with {what}"
         groups.append(FailingRows(title, tuple(dict.fromkeys(checks)), tuple(map(_example, rows))))
     if baseline is not None and any(each.check == "max_lost" for each in failed):
-        ids = _values(table, version, "prompt_id")
-        gone = (row for row in _rows(table, baseline) if row["prompt_id"] not in ids)
+        gone = _rows(table, baseline, ids=table.lost_ids(baseline, version))
         rows = heapq.nsmallest(NUM_ROWS, gone, lambda row: row["prompt_id"])
         groups.append(
             FailingRows(
@@ -106,14 +104,17 @@ def _order(verdict: Verdict, found: Findings) -> tuple[str, Callable[[Row], floa
     return levels.get(verdict.check)
 
 
-def _rows(table: PreferenceTable, version: int) -> Iterator[Row]:
-    return (row for batch in table.batches(version, _COLUMNS) for row in batch.to_pylist() if row["rewards"])
+def _rows(table: PreferenceTable, version: int, **which: Any) -> Iterator[Row]:
+    batches = table.batches(version, _COLUMNS, **which)
+    return (row for batch in batches for row in batch.to_pylist() if row["rewards"])
 
 
-def _values(table: PreferenceTable, version: int, column: str) -> set[str]:
-    return {
-        each for batch in table.batches(version, [column]) for each in batch.column(0).unique().to_pylist()
-    }
+def _new_rows(table: PreferenceTable, version: int, baseline: int) -> Iterator[Row]:
+    """The rows of the files that the baseline lacks, except those that were copied from its own."""
+    before, after = table.data_files(baseline).keys(), table.data_files(version).keys()
+    copied = table.batches(baseline, ["attempt"], files=before - after)
+    known = {each for batch in copied for each in batch[0].unique().to_pylist()}
+    return (row for row in _rows(table, version, files=after - before) if row["attempt"] not in known)
 
 
 def _example(row: Row) -> ExampleRow:

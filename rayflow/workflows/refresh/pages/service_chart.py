@@ -61,7 +61,7 @@ def service_figure(entries: Sequence[Entry]) -> Figure | None:
 
     def chart(y: Axis, points: list[Point], guides: list[Guide], height: int) -> Chart:
         promoted = [point for point in points if _has_promoted(states[int(point.x)])]
-        stayed = [point for point in points if point not in promoted]
+        stayed = [point for point in points if not _has_promoted(states[int(point.x)])]
         series = [
             Series(points, line="solid", interval="band"),
             Series(promoted, "after", "circle", name="a model was promoted", value=str(num_promoted)),

@@ -272,6 +272,11 @@ class PreferenceTable:
         known = pa.table(self._open(version).get_add_actions(flatten=True)).to_pydict()
         return dict(zip(known["path"], known.get("num_records", []), strict=True))
 
+    @_retried
+    def last_day(self, version: int) -> str:
+        """The latest day on which a row of a version was computed, from the log alone."""
+        return max(part.values["date"] for part in _parts(self._open(version)).values())
+
     def stored_rows(self, columns: list[str]) -> Iterator[tuple[str, dict[str, Any]]]:
         """The rows of all data files, whichever version they belong to, each with its file's path."""
         for path in self.folder.glob("date=*/policy=*/*.parquet"):

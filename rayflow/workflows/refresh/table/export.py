@@ -55,8 +55,11 @@ def export(
     folder: Place,
     format: str,
     rows: Iterable[dict[str, Any]] | None = None,
+    ids: Collection[str] | None = None,
 ) -> int:
     """Write a version, or these `rows` of it, to a folder that does not exist yet; returns how many rows.
+
+    `ids` are those of the `rows`, unless they are the entire version's.
 
     Raises:
         ConfigError: an unknown format, a folder that is not empty, or prompts of both forms, which do not fit one
@@ -78,15 +81,18 @@ def export(
     if first is None:
         what = "pairs" if convert is _pairs else "responses"
         raise DataError(f"Version {record.version} has no {what} to export.")
+
+    def values(column: str) -> Iterator[str | None]:
+        batches = table.batches(record.version, [column], ids=ids)
+        return (each for batch in batches for each in batch[column].to_pylist())
+
     schema = _schema(first, format)
-    has_episodes = any(_values(table, record.version, "episode_start"))
-    if format == "groups" and (has_episodes or any(_values(table, record.version, "metadata"))):
+    has_episodes = any(values("episode_start"))
+    if format == "groups" and (has_episodes or any(values("metadata"))):
         schema = schema.append(pa.field(EXPORTED, pa.string()))
     if format == "groups" and has_episodes:
         schema = schema.append(pa.field(EPISODES, pa.string()))
-    has_tools = format == "trl" and (
-        has_episodes or any(map(tool_use_of, _values(table, record.version, "metadata")))
-    )
+    has_tools = format == "trl" and (has_episodes or any(map(tool_use_of, values("metadata"))))
     with new_folder(folder, last=(CARD,)) as pending:
         return write_data_set(chain([first], made), schema, pending, _words(record), has_tools)
 
@@ -110,10 +116,6 @@ def _without_ties(row: dict[str, Any]) -> dict[str, Any]:
     """A tie's label is random."""
     kept = [place for place, margin in enumerate(row["margins"]) if margin != 0]
     return row | {name: [row[name][place] for place in kept] for name in ("pairs", "margins")}
-
-
-def _values(table: PreferenceTable, version: int, column: str) -> Iterator[str | None]:
-    return (each for batch in table.batches(version, [column]) for each in batch[column].to_pylist())
 
 
 def _pairs(row: dict[str, Any]) -> Iterator[dict[str, Any]]:

@@ -80,11 +80,8 @@ def reversed_share(before: np.ndarray, after: np.ndarray) -> float:
 
 def _newest_rows(table: PreferenceTable, version: int) -> Iterator[dict[str, Any]]:
     """Of the latest day: after a person has promoted rows of a changed reward, those are the standard."""
-    dates = {
-        day for batch in table.batches(version, ["date"]) for day in batch.column("date").unique().to_pylist()
-    }
     columns = dict.fromkeys([*schema_of(Prompt).names, *SAMPLE_COLUMNS, "rewards"])
-    for batch in table.batches(version, columns, pc.field("date") == max(dates)):
+    for batch in table.batches(version, columns, pc.field("date") == table.last_day(version)):
         yield from batch.slice(0, NUM_PROMPTS).to_pylist()
 
 

@@ -9,7 +9,8 @@ import pytest
 
 import rayflow
 from rayflow.sources.dedup import DuplicateKeys
-from rayflow.workflows.refresh import todo
+from rayflow.workflows.refresh import history, todo
+from rayflow.workflows.refresh.folder import RefreshFolder
 from rayflow.workflows.refresh.table import answers, changes
 from rayflow.workflows.refresh.table.delta import PreferenceTable
 from rayflow.workflows.refresh.table.measure import COLUMNS, measure
@@ -146,14 +147,31 @@ def test_a_night_that_trains_knows_the_old_labels_and_held_out_rows_without_read
 
 
 @pytest.mark.long
-def test_a_night_opens_no_data_file_that_it_does_not_concern(stored):
-    (path,) = stored.root.table.glob("date=*/*/*.parquet")
-    whole = path.read_bytes()
-    path.write_bytes(bytes(len(whole)))
-    write(stored, "Rome", "Oslo")
-    assert stored.run(DAYS[1], KEEP) == 0
-    path.write_bytes(whole)
-    assert len(stored.rows()) == 24 and counts_of(stored)["carried"] == 22
+@pytest.mark.parametrize("source", ["sampled", "targets"])
+def test_a_night_that_trains_opens_no_data_file_that_it_does_not_concern(
+    tmp_path, tiny_model, source, monkeypatch
+):
+    monkeypatch.setattr("rayflow.pipeline.prompt_format._SAMPLE", 1)  # or it takes all of so small a table
+    for day in DAYS[:3]:
+        for name in ("train", "test"):
+            rows = ({"prompt": f"{name} {day} {number}", "target": f"{number % 2}"} for number in range(24))
+            (tmp_path / f"{name}-{day}.jsonl").write_text("".join(json.dumps(row) + "\n" for row in rows))
+    daily = {"train": "train-{date}.jsonl", "evaluation": "test-{date}.jsonl"}
+    reward = {"kind": "function", "function": "rayflow.rewards.length:num_words", "in_process": True}
+    settings = {
+        **{"name": "table", "runs_dir": str(tmp_path), "model": tiny_model, "source": source},
+        "prompts": {part: {"path": str(tmp_path / name)} for part, name in daily.items()},
+        **{"sample": {"engine": "fake", "max_tokens": 8}, "reward": reward, "compute": {"runner": "local"}},
+        "train": {"loss": "sft" if source == "targets" else "sft_dpo", "learning_rate": 1e-5},
+        "refresh": {"missing": "keep", "promote": {"min_win_rate": 0}, "continual": {"replay": 0}},
+    }
+    for day in DAYS[:2]:
+        rayflow.refresh(settings, date=day, quiet=True)
+    (path,) = tmp_path.glob(f"table/table/date={DAYS[0]}/*/*.parquet")
+    path.write_bytes(bytes(path.stat().st_size))
+    rayflow.refresh(settings, date=DAYS[2], quiet=True)
+    (night,) = history.entries(RefreshFolder(tmp_path / "table"), 1)
+    assert (night.date, night.table.rows, night.model.training.num_rows) == (DAYS[2], 72, 24)
 
 
 @pytest.mark.long
