@@ -272,6 +272,12 @@ class RefreshOptions(Options):
         return ({} if value else None) if isinstance(value, bool) else value
 
     @property
+    def replays(self) -> bool:
+        """Whether a night continues the model in service on new rows and a replay, and not on all rows."""
+        continual, promote = self.continual, self.promote
+        return bool(continual and continual.rows == "new" and promote and promote.start_from == "service")
+
+    @property
     def trains(self) -> bool:
         """Whether a night trains a model."""
         return self.train or self.promote is not None

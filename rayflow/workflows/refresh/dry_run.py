@@ -32,8 +32,7 @@ def describe_dry_run(work: Refresh, pointer: Pointer | None) -> None:
             "A new model replaces it if the lower bound of its win rate is above "
             f"{words.percent(promote.min_win_rate)} and no benchmark ({benchmarks}) or guard has fallen.",
         ]
-        continual = config.refresh.continual
-        if continual is not None and continual.rows == "new" and promote.start_from == "service":
+        if config.refresh.replays:
             told.append(
                 "Training takes the rows that this model has not learned, and a replay (refresh.continual)."
             )

@@ -77,9 +77,7 @@ def plan_training(
     needs_pairs = needs(build("loss", config.train.loss)).unit == "pairs"
     is_removed = folder.record(version).removed is not None  # an old day can be refreshed again
     table, ids = PreferenceTable(folder.table), dict[int, VersionIds]()
-    replays = bool(
-        options and options.rows == "new" and pointer and promote and promote.start_from == "service"
-    )
+    replays = pointer is not None and config.refresh.replays
     if not is_removed:
         ids = ids_by_version(
             folder,

@@ -111,10 +111,10 @@ def _rows(table: PreferenceTable, version: int, **which: Any) -> Iterator[Row]:
 
 def _new_rows(table: PreferenceTable, version: int, baseline: int) -> Iterator[Row]:
     """The rows of the files that the baseline lacks, except those that were copied from its own."""
-    before, after = table.data_files(baseline).keys(), table.data_files(version).keys()
-    copied = table.batches(baseline, ["attempt"], files=before - after)
+    gone, added = table.changed_files(baseline, version)
+    copied = table.batches(baseline, ["attempt"], files=gone)
     known = {each for batch in copied for each in batch[0].unique().to_pylist()}
-    return (row for row in _rows(table, version, files=after - before) if row["attempt"] not in known)
+    return (row for row in _rows(table, version, files=added) if row["attempt"] not in known)
 
 
 def _example(row: Row) -> ExampleRow:

@@ -265,8 +265,8 @@ class Changes:
         touched |= table.ids(head, pc.field("date") >= min(days))
         if (latest := base.latest or 0) != head:
             later = [name for name, version in table.versions_by_attempt().items() if version > latest]
-            files = table.data_files(head).keys() - table.data_files(latest).keys()
-            touched |= table.ids(head, pc.field("attempt").isin(later), files=files)
+            _, added = table.changed_files(latest, head)
+            touched |= table.ids(head, pc.field("attempt").isin(later), files=added)
             touched |= table.lost_ids(latest, head)
         return touched | self._day_rows.removed(request.replaced_days)
 

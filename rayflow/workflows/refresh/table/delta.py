@@ -235,8 +235,13 @@ class PreferenceTable:
 
     def lost_ids(self, old: int, new: int) -> set[str]:
         """The prompts of one version that another lacks. The files that both have cannot hold any."""
+        gone, added = self.changed_files(old, new)
+        return self.ids(old, files=gone) - self.ids(new, files=added)
+
+    def changed_files(self, old: int, new: int) -> tuple[set[str], set[str]]:
+        """The `data_files` that only the old version has, and those that only the new one has."""
         before, after = self.data_files(old).keys(), self.data_files(new).keys()
-        return self.ids(old, files=before - after) - self.ids(new, files=after - before)
+        return before - after, after - before
 
     def prompts(
         self, version: int, ids: Collection[str] | None = None, files: Collection[str] | None = None

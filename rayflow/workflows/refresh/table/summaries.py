@@ -27,8 +27,9 @@ class Summaries:
         self._path, self._used = path, set[str]()
         self._known = defaultdict[str, list[Summary]](list)
         if path.exists():
-            with path.open("rb") as file, suppress(pa.ArrowInvalid):
-                self._add(pq.ParquetFile(file).read().to_pylist())
+            # Arrow reports a wrong checksum as an `OSError`.
+            with path.open("rb") as file, suppress(pa.ArrowInvalid, OSError):
+                self._add(pq.ParquetFile(file, page_checksum_verification=True).read().to_pylist())
         self._stored = set(self._known)
 
     def of(self, paths: Collection[str], compute: Callable[[set[str]], Iterable[Summary]]) -> list[Summary]:
@@ -44,7 +45,7 @@ class Summaries:
             rows = [each for path in sorted(self._used) for each in self._known[path]]
             self._path.parent.mkdir(exist_ok=True)
             with replacing(self._path) as pending:
-                pq.write_table(pa.Table.from_pylist(rows), pending)
+                pq.write_table(pa.Table.from_pylist(rows), pending, write_page_checksum=True)
 
     def _add(self, summaries: Iterable[Summary]) -> None:
         for each in summaries:

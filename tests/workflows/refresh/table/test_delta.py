@@ -124,6 +124,15 @@ def test_two_ids_with_one_checksum_are_told_apart(table) -> None:
     assert table.data_files(second) == table.data_files(first)
 
 
+def test_a_changed_byte_in_the_index_hides_no_row(table) -> None:
+    table.replace([], [rows(["a", "b"], "2026-11-01-1")], "2026-11-01-1")
+    path, checksum = table.folder.parent / "summaries/ids.parquet", zlib.crc32(b"a").to_bytes(4, "little")
+    assert checksum in path.read_bytes()
+    path.write_bytes(path.read_bytes().replace(checksum, bytes(4)))
+    table.replace(["a"], [], "2026-11-02-1")
+    assert held(table) == {"b": "2026-11-01-1"}
+
+
 def test_a_reader_of_a_version_does_not_notice_the_next_one(table: PreferenceTable) -> None:
     first = table.replace([], [rows([f"p{i}" for i in range(600)], "2026-11-01-1")], "2026-11-01-1")
     reading = table.batches(first, ["prompt_id"])
